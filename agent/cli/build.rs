@@ -1,4 +1,5 @@
-//! Lists the third-party dependencies with their versions and licences, for `skep licences`. Also sets the linker options of release builds.
+//! Lists the third-party dependencies with their versions and licences, for `skep licences`. Also sets the
+//! linker options of release builds.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -18,7 +19,9 @@ fn main() -> Result<()> {
     list_dependencies()
 }
 
-/// Release builds abort on panic and are packaged without symbols, so unwind tables would waste 5 MB. The linker must drop them: `strip` leaves their program header behind, and `RUST_BACKTRACE=1` then crashes the program.
+/// Release builds abort on panic and are packaged without symbols, so unwind tables would waste 5 MB. The
+/// linker must drop them: `strip` leaves their program header behind, and `RUST_BACKTRACE=1` then crashes the
+/// program.
 fn drop_unwind_tables() -> Result<()> {
     let script = Path::new(&env::var("OUT_DIR")?).join("no-unwind.ld");
     fs::write(
@@ -47,7 +50,8 @@ fn list_dependencies() -> Result<()> {
     Ok(())
 }
 
-/// Returns the name, version and licence of each crate that is linked into a program. Proc macros are excluded.
+/// Returns the name, version and licence of each crate that is linked into a program. Proc macros are
+/// excluded.
 fn crates(package_args: &[&str]) -> Result<BTreeSet<String>> {
     let mut cargo = Command::new(env::var("CARGO")?);
     cargo.args([

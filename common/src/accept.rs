@@ -38,7 +38,8 @@ impl Listener for UnixListener {
     }
 }
 
-/// Waits for a connection. Failures are logged, and retried after a delay. Cancelling this future loses no connection.
+/// Waits for a connection. Failures are logged, and retried after a delay. Cancelling this future loses no
+/// connection.
 pub async fn next_connection<L: Listener>(listener: &L) -> L::Connection {
     loop {
         match listener.try_accept().await {
@@ -51,7 +52,8 @@ pub async fn next_connection<L: Listener>(listener: &L) -> L::Connection {
     }
 }
 
-/// Spawns a handler in `tasks` for each connection, until this future is dropped. The handler gets the stream and the client's address.
+/// Spawns a handler in `tasks` for each connection, until this future is dropped. The handler gets the stream
+/// and the client's address.
 pub async fn accept<F>(
     listener: &TcpListener,
     tasks: &mut JoinSet<()>,
@@ -69,7 +71,8 @@ where
             }
             (stream, client) = next_connection(listener) => {
                 tasks.spawn(handler(stream, client.ip().to_canonical()));
-                // Yield so that, during a flood, an evicted connection closes before the next one is accepted.
+                // Yield so that, during a flood, an evicted connection closes before the next one is
+                // accepted.
                 yield_now().await;
             }
         }

@@ -3,14 +3,15 @@
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{block_in_place, spawn_blocking};
 
-/// Runs `work` on another thread. The work goes on if the future is dropped. A panic of the work is passed on.
+/// Runs `work` on another thread. The work goes on if the future is dropped. A panic of the work is passed
+/// on.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = spawn_blocking(work).await;
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
-/// Runs `work` on this thread, after the runtime has moved its other tasks away. The caller cannot be cancelled meanwhile, so the
-/// work never outlives a lock that the caller holds.
+/// Runs `work` on this thread, after the runtime has moved its other tasks away. The caller cannot be
+/// cancelled meanwhile, so the work never outlives a lock that the caller holds.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),

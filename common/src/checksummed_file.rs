@@ -1,5 +1,6 @@
-//! Reads and writes files that must survive a crash, such as the node's stored assignments. Each file is replaced as a whole and ends
-//! with a checksum. A damaged file is kept with the suffix `.damaged`, and `skep status` lists it.
+//! Reads and writes files that must survive a crash, such as the node's stored assignments. Each file is
+//! replaced as a whole and ends with a checksum. A damaged file is kept with the suffix `.damaged`, and
+//! `skep status` lists it.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -21,7 +22,8 @@ pub enum Content {
     Damaged(String),
 }
 
-/// Reads a file that [`write()`] made. Every error but a missing file counts as damage, because callers handle them all alike.
+/// Reads a file that [`write()`] made. Every error but a missing file counts as damage, because callers
+/// handle them all alike.
 pub fn read(path: &Path) -> Content {
     let mut bytes = match in_place(|| disk::read(path)) {
         Ok(bytes) => bytes,
@@ -38,8 +40,8 @@ pub fn read(path: &Path) -> Content {
     Content::Intact(bytes)
 }
 
-/// Replaces a file. With `durable`, the new content is on the disk when this returns, and a power cut leaves the old or the new content.
-/// Without `durable`, a power cut may damage the file.
+/// Replaces a file. With `durable`, the new content is on the disk when this returns, and a power cut leaves
+/// the old or the new content. Without `durable`, a power cut may damage the file.
 ///
 /// # Errors
 /// The old content stays.

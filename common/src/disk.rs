@@ -1,6 +1,7 @@
 //! Changes files and directories so that the change survives a power loss. All functions block.
 //!
-//! A new or removed name is durable only after an fsync of its directory (fsync(2)), so these functions sync the directory too. Tests can substitute a simulated disk with [`simulate`].
+//! A new or removed name is durable only after an fsync of its directory (fsync(2)), so these functions sync
+//! the directory too. Tests can substitute a simulated disk with [`simulate`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -18,7 +19,8 @@ pub trait Disk: Send + Sync {
     fn size(&self, path: &Path) -> io::Result<u64>;
     /// Returns the paths of a directory's entries.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
-    /// Creates a file with mode 0600, and fails if the file exists. With `durable`, syncs the content but not the name.
+    /// Creates a file with mode 0600, and fails if the file exists. With `durable`, syncs the content but not
+    /// the name.
     fn create(&self, path: &Path, content: &[u8], durable: bool) -> io::Result<()>;
     /// Creates one directory with mode 0700.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
@@ -63,12 +65,15 @@ pub fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     disk_of(dir).list(dir)
 }
 
-/// Returns the temporary path to which a file is written before it replaces `path`. For `raft.key`, it is `raft.key.new`.
+/// Returns the temporary path to which a file is written before it replaces `path`. For `raft.key`, it is
+/// `raft.key.new`.
 pub fn temp_path(path: &Path) -> PathBuf {
     path.with_added_extension("new")
 }
 
-/// Replaces or creates a file with mode 0600. After a power loss, the file has either the old or the new content. The new content is durable when this function returns. Two threads must not replace the same file at the same time.
+/// Replaces or creates a file with mode 0600. After a power loss, the file has either the old or the new
+/// content. The new content is durable when this function returns. Two threads must not replace the same file
+/// at the same time.
 ///
 /// # Errors
 /// After an error, the file has the old content, or the new content if only the last sync failed.
@@ -77,7 +82,8 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_parent_dir(path)
 }
 
-/// Like [`replace`], but syncs nothing. The file survives a process crash, but may be damaged after a power loss.
+/// Like [`replace`], but syncs nothing. The file survives a process crash, but may be damaged after a power
+/// loss.
 pub fn replace_unsynced(path: &Path, content: &[u8]) -> io::Result<()> {
     write_and_rename(path, content, false)
 }
@@ -123,13 +129,15 @@ pub fn remove(path: &Path) -> io::Result<()> {
     default_if_not_found(sync_parent_dir(path))
 }
 
-/// Removes a directory and its contents durably. A missing directory is not an error. After a power loss, some of the contents may remain.
+/// Removes a directory and its contents durably. A missing directory is not an error. After a power loss,
+/// some of the contents may remain.
 pub fn remove_dir_all(path: &Path) -> io::Result<()> {
     default_if_not_found(disk_of(path).remove_dir_all(path))?;
     default_if_not_found(sync_parent_dir(path))
 }
 
-/// Creates a directory and its missing parents durably, with mode 0700. An existing directory is not an error.
+/// Creates a directory and its missing parents durably, with mode 0700. An existing directory is not an
+/// error.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
     if exists(path) {
         return Ok(());

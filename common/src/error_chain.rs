@@ -1,14 +1,17 @@
-//! Writes an error with its causes on one line. Errors are logged this way: `warn!(error = %chain(&error), "what failed")`.
+//! Writes an error with its causes on one line. Errors are logged this way:
+//! `warn!(error = %chain(&error), "what failed")`.
 
 use std::error::Error;
 use std::iter::successors;
 
-/// Formats the error and its causes, separated by colons. A cause that the text already contains is not repeated.
+/// Formats the error and its causes, separated by colons. A cause that the text already contains is not
+/// repeated.
 pub fn chain(error: &(dyn Error + 'static)) -> String {
     chain_without(error, |_| false)
 }
 
-/// Like [`chain`], but leaves out each cause for which `is_wrapper` is true, unless that cause is the last one.
+/// Like [`chain`], but leaves out each cause for which `is_wrapper` is true, unless that cause is the last
+/// one.
 pub fn chain_without(
     error: &(dyn Error + 'static),
     is_wrapper: fn(&(dyn Error + 'static)) -> bool,

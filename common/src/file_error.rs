@@ -36,7 +36,8 @@ pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Like [`if_found`], but returns the default value. Use it where a missing file is equivalent to an empty or removed one.
+/// Like [`if_found`], but returns the default value. Use it where a missing file is equivalent to an empty or
+/// removed one.
 pub fn default_if_not_found<T: Default>(result: io::Result<T>) -> io::Result<T> {
     if_found(result).map(Option::unwrap_or_default)
 }

@@ -1,4 +1,5 @@
-//! An HTTP/1 client for a connection that is already open, such as a Unix socket. The caller must connect and set timeouts.
+//! An HTTP/1 client for a connection that is already open, such as a Unix socket. The caller must connect and
+//! set timeouts.
 
 use std::error::Error;
 
@@ -10,7 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::error_chain::chain;
 
-/// Sends a single request on the connection, and returns once the response head arrives. The body is streamed, and dropping it closes the connection. The caller may upgrade the connection.
+/// Sends a single request on the connection, and returns once the response head arrives. The body is
+/// streamed, and dropping it closes the connection. The caller may upgrade the connection.
 pub async fn send_request<S, B>(stream: S, request: Request<B>) -> hyper::Result<Response<Incoming>>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -19,7 +21,8 @@ where
     open(stream).await?.send_request(request).await
 }
 
-/// Prepares a connection for several requests. The connection closes once the sender is dropped and the last response has been read.
+/// Prepares a connection for several requests. The connection closes once the sender is dropped and the last
+/// response has been read.
 pub async fn open<S, B>(stream: S) -> hyper::Result<SendRequest<B>>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,

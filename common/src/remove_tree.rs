@@ -1,6 +1,8 @@
 //! Removes a directory tree of any depth.
 //!
-//! `std::fs::remove_dir_all` uses a stack frame and a file descriptor for each level, so a container can crash it with deeply nested directories. This module keeps its position on the heap and returns to a parent through `..`, as GNU `fts` does.
+//! `std::fs::remove_dir_all` uses a stack frame and a file descriptor for each level, so a container can
+//! crash it with deeply nested directories. This module keeps its position on the heap and returns to a
+//! parent through `..`, as GNU `fts` does.
 
 use std::ffi::CString;
 use std::io;
@@ -16,14 +18,17 @@ use crate::file_error::{default_if_not_found, if_found};
 struct Level {
     /// The directory's device and inode number.
     id: (u64, u64),
-    /// The subdirectories that still exist. For an ancestor of the current directory, the walk is inside the last one.
+    /// The subdirectories that still exist. For an ancestor of the current directory, the walk is inside the
+    /// last one.
     subdirs: Vec<CString>,
 }
 
-/// Removes a directory and its contents, like `std::fs::remove_dir_all`. Does not follow symbolic links, and syncs nothing.
+/// Removes a directory and its contents, like `std::fs::remove_dir_all`. Does not follow symbolic links, and
+/// syncs nothing.
 ///
 /// # Errors
-/// Returns `NotFound` only if `path` itself is missing. Also fails if another program moves a directory that is being emptied.
+/// Returns `NotFound` only if `path` itself is missing. Also fails if another program moves a directory that
+/// is being emptied.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     if std::fs::symlink_metadata(path)?.is_symlink() {
         return std::fs::remove_file(path);
@@ -76,7 +81,8 @@ fn remove_files(dir: &OwnedFd) -> io::Result<Level> {
     Ok(Level { id, subdirs })
 }
 
-/// Opens `..` and checks that it is the expected parent. If the directory was moved, `..` may be outside the tree, where nothing must be removed.
+/// Opens `..` and checks that it is the expected parent. If the directory was moved, `..` may be outside the
+/// tree, where nothing must be removed.
 fn open_parent(dir: &OwnedFd, expected: (u64, u64)) -> io::Result<OwnedFd> {
     match if_found(open_dir(dir, c".."))? {
         Some(parent) if dir_id(&parent)? == expected => Ok(parent),

@@ -1,5 +1,6 @@
-//! Answers clients outside the swarm with hickory-server. Its `Catalog` finds the zone, asks that zone's handler (`catalog/zone.rs`),
-//! and builds the response. Only queries that `io/external.rs` has admitted get here.
+//! Answers clients outside the swarm with hickory-server. Its `Catalog` finds the zone, asks that zone's
+//! handler (`catalog/zone.rs`), and builds the response. Only queries that `io/external.rs` has admitted get
+//! here.
 
 #[cfg(test)]
 mod tests;
@@ -43,7 +44,8 @@ pub async fn respond(
     bytes: &[u8],
     transport: Transport,
 ) -> Option<Vec<u8>> {
-    // The catalog gets only valid queries. It would respond to responses, and log a warning for each unsupported request.
+    // The catalog gets only valid queries. It would respond to responses, and log a warning for each
+    // unsupported request.
     let checked = match message::parse_query(bytes, transport, false) {
         Ok(checked) => checked,
         Err(response) => return response,
@@ -67,7 +69,8 @@ pub async fn respond(
     Some(response.unwrap_or_else(|| checked.empty_reply(ResponseCode::ServFail)))
 }
 
-/// A compressed question points into the header. Hickory would copy that pointer into the response, whose header differs.
+/// A compressed question points into the header. Hickory would copy that pointer into the response, whose
+/// header differs.
 fn has_compressed_question(request: &Request) -> bool {
     let mut queries = request.queries.queries().iter();
     !queries.all(|query| {
@@ -78,8 +81,8 @@ fn has_compressed_question(request: &Request) -> bool {
     })
 }
 
-/// Receives the catalog's response. Hickory's own handler would send datagrams as large as the client asks for, which amplifies
-/// floods.
+/// Receives the catalog's response. Hickory's own handler would send datagrams as large as the client asks
+/// for, which amplifies floods.
 #[derive(Clone)]
 struct ResponseBuffer {
     max_size: u16,

@@ -1,6 +1,7 @@
-//! The pure functions of the DNS server. `core/lookup.rs` looks names up, and `core/message.rs` writes replies. `core/cache.rs` and
-//! `core/reply_cache.rs` cache answers, and `core/resolv_conf.rs` parses resolv.conf. `core/quota.rs` limits the queries of clients
-//! outside the swarm. Callers pass in the time and random numbers.
+//! The pure functions of the DNS server. `core/lookup.rs` looks names up, and `core/message.rs` writes
+//! replies. `core/cache.rs` and `core/reply_cache.rs` cache answers, and `core/resolv_conf.rs` parses
+//! resolv.conf. `core/quota.rs` limits the queries of clients outside the swarm. Callers pass in the time and
+//! random numbers.
 
 pub mod cache;
 pub mod lookup;

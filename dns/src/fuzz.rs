@@ -1,4 +1,5 @@
-//! Fuzzes the DNS servers. Each input is sent as a query by containers and by a client outside the swarm. It is also parsed as the response of an upstream server, which is cached and forwarded to a container.
+//! Fuzzes the DNS servers. Each input is sent as a query by containers and by a client outside the swarm. It
+//! is also parsed as the response of an upstream server, which is cached and forwarded to a container.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

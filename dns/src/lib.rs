@@ -1,5 +1,6 @@
-//! The DNS server of each node: answers containers from a table of names, and forwards the rest. `core/lookup.rs` looks names up,
-//! `agent/network/src/core/dns_records.rs` decides which names exist, and `io/upstream.rs` has the timeouts for forwarding.
+//! The DNS server of each node: answers containers from a table of names, and forwards the rest.
+//! `core/lookup.rs` looks names up, `agent/network/src/core/dns_records.rs` decides which names exist, and
+//! `io/upstream.rs` has the timeouts for forwarding.
 //!
 //! The crate knows nothing of services or Raft: the agent hands over whole tables. In reading order:
 //! - [`table`]: the data an answer is made from;
@@ -9,11 +10,13 @@
 //! - [`server`]: start and stop;
 //! - [`zones`] and [`outside`]: the data and the server for clients outside the swarm.
 //!
-//! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both
-//! read the table from a watch channel. A [`Handle`] serves more sockets, which the agent opens on the loopback of each container.
+//! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both read the
+//! table from a watch channel. A [`Handle`] serves more sockets, which the agent opens on the loopback of
+//! each container.
 //!
-//! hickory-server answers outside clients (`catalog.rs`), behind Skep's own listeners, which give each client a fair share. Queries of
-//! containers use only hickory's message format, because their names depend on the client and belong to no zone.
+//! hickory-server answers outside clients (`catalog.rs`), behind Skep's own listeners, which give each client
+//! a fair share. Queries of containers use only hickory's message format, because their names depend on the
+//! client and belong to no zone.
 
 mod catalog;
 pub mod core;

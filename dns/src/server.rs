@@ -1,5 +1,5 @@
-//! Starts and stops the node's DNS server. Reports an address or port that cannot be bound. Sets how long the server waits for pending
-//! queries when it stops.
+//! Starts and stops the node's DNS server. Reports an address or port that cannot be bound. Sets how long the
+//! server waits for pending queries when it stops.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -41,7 +41,9 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens on `bind` over UDP and TCP, and answers from the latest `table`. Names that are not in the table are forwarded to the latest `upstreams`, in order, skipping the server's own address. With port 0, the system chooses one port for both transports.
+    /// Listens on `bind` over UDP and TCP, and answers from the latest `table`. Names that are not in the
+    /// table are forwarded to the latest `upstreams`, in order, skipping the server's own address. With port
+    /// 0, the system chooses one port for both transports.
     ///
     /// Call it within a tokio runtime.
     ///
@@ -105,7 +107,8 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Serves sockets that only one container reaches, until [`Server::stop`]. `client` is that container's key in the table.
+    /// Serves sockets that only one container reaches, until [`Server::stop`]. `client` is that container's
+    /// key in the table.
     pub async fn serve_container(self, sockets: Sockets, client: watch::Receiver<IpAddr>) {
         self.serve(sockets, Origin::Container(client)).await;
     }

@@ -1,5 +1,5 @@
-//! Answers one query: from the table or a cache, or by asking another name server. The client gets SERVFAIL if forwarding fails, or if
-//! too many queries are pending. The limits are in `io/upstream.rs`.
+//! Answers one query: from the table or a cache, or by asking another name server. The client gets SERVFAIL
+//! if forwarding fails, or if too many queries are pending. The limits are in `io/upstream.rs`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -78,7 +78,8 @@ impl Service {
         self.table.borrow().clone()
     }
 
-    /// Answers a query at once if possible. A query that must be forwarded but gets no slot is answered with SERVFAIL: the client's resolver retries, and nothing piles up here.
+    /// Answers a query at once if possible. A query that must be forwarded but gets no slot is answered with
+    /// SERVFAIL: the client's resolver retries, and nothing piles up here.
     pub fn begin(&self, client: IpAddr, bytes: &[u8], transport: Transport) -> Resolution {
         let table = self.table();
         let seed = self.shuffle_seed.fetch_add(1, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! The data that DNS answers are made from: the clients, their networks, and the names of each network. `agent/network/src/core/dns_records.rs`
-//! fills the table, and `core/lookup.rs` looks names up in it.
+//! The data that DNS answers are made from: the clients, their networks, and the names of each network.
+//! `agent/network/src/core/dns_records.rs` fills the table, and `core/lookup.rs` looks names up in it.
 //!
 //! The agent always replaces the whole table, and never edits it.
 
@@ -10,7 +10,8 @@ use std::path::PathBuf;
 /// Everything the DNS of one node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
-    /// The clients that may send queries, by source address. A container on two networks has two equal entries. IPv4 addresses are plain, never IPv4-mapped.
+    /// The clients that may send queries, by source address. A container on two networks has two equal
+    /// entries. IPv4 addresses are plain, never IPv4-mapped.
     pub clients: BTreeMap<IpAddr, Client>,
     /// The networks, by network id.
     pub networks: BTreeMap<String, Zone>,
@@ -27,11 +28,13 @@ pub struct Client {
     pub resolver: Option<ContainerResolver>,
     /// The id of the client's service; empty for a standalone container.
     pub service_id: String,
-    /// The aliases of `--link`, by network id. Each maps to a name on that network. Aliases and names are in lower case.
+    /// The aliases of `--link`, by network id. Each maps to a name on that network. Aliases and names are in
+    /// lower case.
     pub links: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-/// A name server that is queried from inside a container's network namespace. It sees the container as the client, and may be reachable only from there.
+/// A name server that is queried from inside a container's network namespace. It sees the container as the
+/// client, and may be reachable only from there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerResolver {
     pub namespace: PathBuf,
@@ -43,12 +46,14 @@ pub struct ContainerResolver {
 pub struct Zone {
     /// The network's name, for the `name.network` form.
     pub name: String,
-    /// Addresses by name: services, aliases, `tasks.NAME`, containers. Keys are in lower case without a trailing dot. A name without addresses still exists: it gets a "no data" answer and is not forwarded.
+    /// Addresses by name: services, aliases, `tasks.NAME`, containers. Keys are in lower case without a
+    /// trailing dot. A name without addresses still exists: it gets a "no data" answer and is not forwarded.
     pub names: BTreeMap<String, Vec<IpAddr>>,
     /// Name by address, without the network's name.
     pub reverse: BTreeMap<IpAddr, String>,
-    /// More addresses for keys of `names`: those of tasks that may not listen yet. Tasks of the same service always get them, to
-    /// find their peers. Other clients get them only if the name has no other address, so that a rolling update loses no request.
+    /// More addresses for keys of `names`: those of tasks that may not listen yet. Tasks of the same service
+    /// always get them, to find their peers. Other clients get them only if the name has no other address, so
+    /// that a rolling update loses no request.
     pub starting: BTreeMap<String, Vec<StartingTask>>,
 }
 

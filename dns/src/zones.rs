@@ -1,5 +1,6 @@
-//! The swarm's DNS zones, which give outside clients the names and ports of services. All nodes serve these zones.
-//! `agent/network/src/core/dns_zones.rs` fills them, and `catalog.rs` answers from them. Names for containers are in `table.rs`.
+//! The swarm's DNS zones, which give outside clients the names and ports of services. All nodes serve these
+//! zones. `agent/network/src/core/dns_zones.rs` fills them, and `catalog.rs` answers from them. Names for
+//! containers are in `table.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -43,7 +44,8 @@ impl Zones {
     pub fn add(&mut self, zone: &str, name: &str, entry: Entry) {
         let Some(names) = self.0.get_mut(zone) else { return };
         let name = name.to_ascii_lowercase();
-        // Create the empty non-terminals. An NXDOMAIN for them would mean that nothing exists below them (RFC 8020).
+        // Create the empty non-terminals. An NXDOMAIN for them would mean that nothing exists below them (RFC
+        // 8020).
         for (dot, _) in name.match_indices('.') {
             names.entry(name[dot + 1..].to_string()).or_default();
         }

@@ -1,5 +1,5 @@
-//! Tests that both DNS servers keep answering when queries come from forged local addresses, for which nobody answers ARP. The tests
-//! need root, and create temporary network namespaces.
+//! Tests that both DNS servers keep answering when queries come from forged local addresses, for which nobody
+//! answers ARP. The tests need root, and create temporary network namespaces.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;

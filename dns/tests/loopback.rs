@@ -116,7 +116,9 @@ async fn query_tcp(stream: &mut TcpStream, message: &Message) -> Message {
     Message::from_vec(&reply).unwrap()
 }
 
-/// Starts an upstream server that responds to A queries with 192.0.2.1, and counts them. Names that begin with `big` are truncated over UDP, and those with `fold` come back in lower case. Both must be retried over TCP. Names that begin with `silent` get no response.
+/// Starts an upstream server that responds to A queries with 192.0.2.1, and counts them. Names that begin
+/// with `big` are truncated over UDP, and those with `fold` come back in lower case. Both must be retried
+/// over TCP. Names that begin with `silent` get no response.
 async fn upstream() -> (SocketAddr, Arc<AtomicUsize>) {
     let (listener, socket) = loop {
         let listener = TcpListener::bind((loopback(54), 0)).await.unwrap();
@@ -295,7 +297,8 @@ async fn a_container_s_own_server_is_asked_for_what_is_not_in_the_table() {
         1
     );
     assert_eq!(own_count.load(Ordering::Relaxed), 0, "it was in the table");
-    // The second container is on internal networks only. Nothing is cached, and TCP queries go to the same server.
+    // The second container is on internal networks only. Nothing is cached, and TCP queries go to the same
+    // server.
     for (client, name) in [
         (11, "example.com."),
         (12, "example.com."),

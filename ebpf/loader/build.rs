@@ -1,8 +1,8 @@
 //! Embeds the eBPF programs that `cargo xtask build-ebpf` compiled.
 //!
-//! If the programs are missing or older than their sources, a debug build embeds an empty object, so that plain cargo commands work in
-//! a fresh clone. Such an agent refuses to start (`check_programs`). A release build fails, and so does a build with
-//! `SKEP_REQUIRE_EBPF` set.
+//! If the programs are missing or older than their sources, a debug build embeds an empty object, so that
+//! plain cargo commands work in a fresh clone. Such an agent refuses to start (`check_programs`). A release
+//! build fails, and so does a build with `SKEP_REQUIRE_EBPF` set.
 
 use std::error::Error;
 use std::fs::{self, File};

@@ -1,6 +1,8 @@
-//! An ACME server for tests: Let's Encrypt's own `pebble`, with a DNS server that resolves every name to one address.
+//! An ACME server for tests: Let's Encrypt's own `pebble`, with a DNS server that resolves every name to one
+//! address.
 //!
-//! Like the real server, `pebble` connects to that address to validate names. It signs certificates that nobody trusts.
+//! Like the real server, `pebble` connects to that address to validate names. It signs certificates that
+//! nobody trusts.
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
@@ -44,7 +46,8 @@ pub struct AcmeServer {
 }
 
 impl AcmeServer {
-    /// `run` makes the command for a program: [`Command::new`], or [`crate::namespaces::Namespaces::command`] of a client or node.
+    /// `run` makes the command for a program: [`Command::new`], or [`crate::namespaces::Namespaces::command`]
+    /// of a client or node.
     ///
     /// # Errors
     /// If the programs are not installed (`cargo xtask setup`), or do not serve.
@@ -140,7 +143,8 @@ impl AcmeServer {
         Ok(())
     }
 
-    /// `sockets` is the content of /proc/net/tcp. Its addresses are little-endian, and state 0A means listening (proc(5)).
+    /// `sockets` is the content of /proc/net/tcp. Its addresses are little-endian, and state 0A means
+    /// listening (proc(5)).
     fn is_listening(&self, sockets: &str) -> bool {
         let own = format!(
             "{:08X}:{PORT:04X} 00000000:0000 0A",

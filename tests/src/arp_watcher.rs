@@ -1,4 +1,5 @@
-//! Finds out which nodes respond to ARP for an address, and measures how long two nodes responded at the same time. The capturing program is in `tests/testbox/src/arp.rs`.
+//! Finds out which nodes respond to ARP for an address, and measures how long two nodes responded at the same
+//! time. The capturing program is in `tests/testbox/src/arp.rs`.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -85,7 +86,8 @@ impl ArpCapture {
     }
 }
 
-/// If two interfaces both respond, their replies alternate. Changes that are further apart than this count as separate handovers.
+/// If two interfaces both respond, their replies alternate. Changes that are further apart than this count as
+/// separate handovers.
 const ALTERNATION_WINDOW_MS: u128 = 200;
 
 /// Returns the longest time during which more than one interface responded for the same address.

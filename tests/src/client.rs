@@ -1,4 +1,6 @@
-//! Sends requests from a client outside the swarm. Each result names the server that responded and the request's duration, or the error. This file also decides which failures are tolerated when a node is killed. See `session.rs` for long connections.
+//! Sends requests from a client outside the swarm. Each result names the server that responded and the
+//! request's duration, or the error. This file also decides which failures are tolerated when a node is
+//! killed. See `session.rs` for long connections.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
@@ -65,7 +67,9 @@ impl Reply {
     }
 }
 
-/// Returns the failed requests that the node's death at `killed` (Unix time in ms) does not explain, and the number of requests that were in flight then. A connection to a task on a dying node cannot be saved, only ended.
+/// Returns the failed requests that the node's death at `killed` (Unix time in ms) does not explain, and the
+/// number of requests that were in flight then. A connection to a task on a dying node cannot be saved, only
+/// ended.
 pub fn failed_after(replies: &[Reply], killed: u128) -> (Vec<&Reply>, usize) {
     let under_way =
         |reply: &&Reply| reply.unix_ms <= killed && reply.unix_ms as f64 + reply.ms >= killed as f64;
@@ -246,7 +250,8 @@ impl Background {
 
 impl Drop for Background {
     fn drop(&mut self) {
-        // The program is the child of the `nsenter` that was started. If there is no child, the program has exited.
+        // The program is the child of the `nsenter` that was started. If there is no child, the program has
+        // exited.
         if let Ok(program) = Process::child_of(self.child.id())
             && let Err(error) = kill(Pid::from_raw(program.pid), Signal::SIGKILL)
         {

@@ -1,5 +1,5 @@
-//! Builds a test cluster (nodes, switch, client) and removes it. Chooses the `skep` binary, and limits how many runs keep their logs
-//! in `target/clusters`. See `node.rs` for a single node.
+//! Builds a test cluster (nodes, switch, client) and removes it. Chooses the `skep` binary, and limits how
+//! many runs keep their logs in `target/clusters`. See `node.rs` for a single node.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -90,7 +90,8 @@ impl Cluster {
         &self.nodes[number - 1]
     }
 
-    /// Kills the first processes of these nodes at the same moment (see [`Node::kill_now`]). Returns the Unix time in ms.
+    /// Kills the first processes of these nodes at the same moment (see [`Node::kill_now`]). Returns the Unix
+    /// time in ms.
     pub fn kill_now(&self, numbers: &[usize]) -> Result<u128> {
         let times: Result<Vec<u128>> = numbers
             .iter()
@@ -215,7 +216,8 @@ impl Builder {
         self
     }
 
-    /// Gives each node a small disk and a clock of its own, for [`Node::cut_power`], [`Node::fill_disk`] and [`Node::set_clock`].
+    /// Gives each node a small disk and a clock of its own, for [`Node::cut_power`], [`Node::fill_disk`] and
+    /// [`Node::set_clock`].
     pub fn own_hardware(mut self) -> Self {
         self.own_hardware = true;
         self

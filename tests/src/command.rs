@@ -1,4 +1,5 @@
-//! Runs commands with a deadline and captures their output. Also builds the error message for a failed command.
+//! Runs commands with a deadline and captures their output. Also builds the error message for a failed
+//! command.
 
 use std::fmt;
 use std::io::{BufRead, BufReader, Read};
@@ -61,7 +62,8 @@ impl fmt::Display for Output {
     }
 }
 
-/// Removes repeated lines, and keeps only the last lines of a long output. Progress bars print the same line for minutes.
+/// Removes repeated lines, and keeps only the last lines of a long output. Progress bars print the same line
+/// for minutes.
 fn abridged(text: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.dedup();

@@ -16,7 +16,8 @@ pub fn host_architecture() -> Result<String> {
     command::run(Command::new("dpkg").arg("--print-architecture"), TIMEOUT)?.ok()
 }
 
-/// Replaces `tree` with the files of `packages` and their dependencies, and returns its absolute path. Runs no package scripts.
+/// Replaces `tree` with the files of `packages` and their dependencies, and returns its absolute path. Runs
+/// no package scripts.
 pub fn unpack(packages: &[&str], architecture: &str, tree: &Path) -> Result<PathBuf> {
     if tree.exists() {
         fs::remove_dir_all(tree).with_context(|| format!("remove {}", tree.display()))?;

@@ -1,4 +1,5 @@
-//! Chooses the Docker Engine of test nodes (`SKEP_ENGINE`), and installs the newest Engine in `target/engine`.
+//! Chooses the Docker Engine of test nodes (`SKEP_ENGINE`), and installs the newest Engine in
+//! `target/engine`.
 
 use std::env::{self, VarError};
 use std::fs;
@@ -16,12 +17,14 @@ pub const VARIABLE: &str = "SKEP_ENGINE";
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The programs of the newest Engine. Nodes keep the machine's runc, because the newest runc needs a newer C library.
+/// The programs of the newest Engine. Nodes keep the machine's runc, because the newest runc needs a newer C
+/// library.
 const PROGRAMS: [&str; 4] = ["dockerd", "docker-proxy", "containerd", "containerd-shim-runc-v2"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
-    /// The machine's dockerd with the classic image store. On Debian 12, this is the oldest Engine that Skep supports.
+    /// The machine's dockerd with the classic image store. On Debian 12, this is the oldest Engine that Skep
+    /// supports.
     System,
     /// The dockerd of Debian testing with the containerd image store.
     Newest,
@@ -84,7 +87,8 @@ impl Engine {
         Ok(version.to_string())
     }
 
-    /// Fails unless a response to `/info` has this version and this Engine's image store. dockerd ignores unknown features.
+    /// Fails unless a response to `/info` has this version and this Engine's image store. dockerd ignores
+    /// unknown features.
     pub(crate) fn verify(self, info: &Value, version: &str) -> Result<()> {
         let driver = self.storage_driver();
         ensure!(

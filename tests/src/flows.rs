@@ -44,7 +44,8 @@ impl FlowStream {
         Ok(Self { child, lines })
     }
 
-    /// Returns the next flow that has these values, each given with its JSON pointer. Returns `None` if there were no flows at all.
+    /// Returns the next flow that has these values, each given with its JSON pointer. Returns `None` if there
+    /// were no flows at all.
     ///
     /// # Errors
     /// If the flows stop and none of them matched. The error shows the last flow.
@@ -85,7 +86,8 @@ impl Drop for FlowStream {
     }
 }
 
-/// Returns whether the node's eBPF programs report packets. In that case, the agent has their sample ring mapped.
+/// Returns whether the node's eBPF programs report packets. In that case, the agent has their sample ring
+/// mapped.
 pub fn is_watched(node: &Node) -> Result<bool> {
     let path = format!("/proc/{}/maps", node.agent()?.pid);
     let memory = std::fs::read_to_string(&path).context(path)?;

@@ -1,4 +1,5 @@
-//! Sends raw HTTP requests to the Docker API of a test node. Tests use this for details that the docker CLI does not show.
+//! Sends raw HTTP requests to the Docker API of a test node. Tests use this for details that the docker CLI
+//! does not show.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -46,7 +47,8 @@ pub fn request(node: &Node, method: &str, target: &str, body: Option<&Value>) ->
     request_at(&node.docker_host(), method, target, body, REQUEST_TIMEOUT)
 }
 
-/// Sends a request to the socket that `host` (`unix://PATH`) names. Fails if the server is silent for as long as `deadline`.
+/// Sends a request to the socket that `host` (`unix://PATH`) names. Fails if the server is silent for as long
+/// as `deadline`.
 pub fn request_at(
     host: &str,
     method: &str,

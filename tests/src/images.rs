@@ -1,7 +1,8 @@
-//! Builds the test images `busybox`, `skep-test` and `databases` without a registry. Also fills the folder from which the test
-//! registry serves images.
+//! Builds the test images `busybox`, `skep-test` and `databases` without a registry. Also fills the folder
+//! from which the test registry serves images.
 //!
-//! `busybox:latest` contains Debian's static busybox with all its applets. `skep-test:latest` adds skep-testbox, which serves port 80.
+//! `busybox:latest` contains Debian's static busybox with all its applets. `skep-test:latest` adds
+//! skep-testbox, which serves port 80.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -34,7 +35,8 @@ pub fn archive(testbox: &Path) -> Result<PathBuf> {
     {
         return Ok(archive);
     }
-    // The archive is built under a temporary name and renamed, so that parallel runs never load a partial archive.
+    // The archive is built under a temporary name and renamed, so that parallel runs never load a partial
+    // archive.
     let work = directory.join(format!("make-{}", std::process::id()));
     let result = make(&work, testbox).and_then(|()| {
         fs::rename(work.join("images.tar"), &archive).with_context(|| format!("put {}", archive.display()))
@@ -43,7 +45,8 @@ pub fn archive(testbox: &Path) -> Result<PathBuf> {
     result.map(|()| archive)
 }
 
-/// Gives the nodes the image `databases`: busybox with this machine's PostgreSQL, SQLite and Redis. `images/databases.sh` is its program.
+/// Gives the nodes the image `databases`: busybox with this machine's PostgreSQL, SQLite and Redis.
+/// `images/databases.sh` is its program.
 pub fn import_databases(nodes: &[Node]) -> Result<()> {
     let work = target_dir().join(format!("images/databases-{}", std::process::id()));
     let result = make_databases(&work).and_then(|archive| {

@@ -1,17 +1,25 @@
 //! The test harness: clusters of nodes in network namespaces on one machine, for tests, demos and benchmarks.
 //!
-//! A cluster consists of a switch, a client and some nodes on one L2 segment. Each of them has its own namespaces ([`space`]).
+//! A cluster consists of a switch, a client and some nodes on one L2 segment. Each of them has its own
+//! namespaces ([`space`]).
 //!
-//! - [`cluster`] builds a cluster from [`node`], [`network`] and [`router`]. Each node runs dockerd, the agent and the docker CLI.
+//! - [`cluster`] builds a cluster from [`node`], [`network`] and [`router`]. Each node runs dockerd, the
+//!   agent and the docker CLI.
 //! - [`machines`] provides real Debian machines with systemd, on the same kind of switch.
 //! - [`suite`] runs tests that share one cluster. [`runs`] removes what a run leaves on the machine.
-//! - [`swarm`] queries a swarm, [`http`] sends raw API requests, and [`command`] runs child processes with a deadline.
-//! - [`client`] sends requests from outside the swarm, and [`session`] measures long-lived and new connections.
+//! - [`swarm`] queries a swarm, [`http`] sends raw API requests, and [`command`] runs child processes with a
+//!   deadline.
+//! - [`client`] sends requests from outside the swarm, and [`session`] measures long-lived and new
+//!   connections.
 //! - [`pause`] stops or starves a node's processes. [`small_disk`] gives an agent a disk that tests can fill.
-//! - [`watcher`] finds the nodes that answer ARP, [`overhear`] looks for unencrypted traffic, and [`flows`] reads `skep flows`.
-//! - [`images`] builds the test images. [`testbox`] builds the static program that runs inside nodes and images.
-//! - [`acme`], [`registry`], [`prometheus`] and [`webhook`] run the outside servers for certificates, images, metrics and alerts.
-//! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`. [`engine`] chooses the nodes' dockerd.
+//! - [`watcher`] finds the nodes that answer ARP, [`overhear`] looks for unencrypted traffic, and [`flows`]
+//!   reads `skep flows`.
+//! - [`images`] builds the test images. [`testbox`] builds the static program that runs inside nodes and
+//!   images.
+//! - [`acme`], [`registry`], [`prometheus`] and [`webhook`] run the outside servers for certificates, images,
+//!   metrics and alerts.
+//! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`. [`engine`]
+//!   chooses the nodes' dockerd.
 
 pub mod acme;
 pub mod arp_watcher;

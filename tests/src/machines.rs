@@ -1,5 +1,6 @@
-//! Debian test machines with systemd and apt, which tests can reboot or power off. Each machine is a systemd-nspawn container on a
-//! shared root file system (`machines/rootfs.rs`). The machines use the same switch as the nodes of `cluster.rs`.
+//! Debian test machines with systemd and apt, which tests can reboot or power off. Each machine is a
+//! systemd-nspawn container on a shared root file system (`machines/rootfs.rs`). The machines use the same
+//! switch as the nodes of `cluster.rs`.
 //!
 //! The machines share the host's kernel. `machines/boot.sh` sets up what systemd lacks in a container.
 
@@ -63,7 +64,8 @@ struct RunningState {
 }
 
 impl Machines {
-    /// Boots a machine for each of `memory` (bytes; 0: no limit). All of them have Docker and the test images.
+    /// Boots a machine for each of `memory` (bytes; 0: no limit). All of them have Docker and the test
+    /// images.
     pub fn boot(memory: &[u64]) -> Result<Self> {
         let begin = Instant::now();
         let tree = rootfs::make().context("make the tree of files")?;

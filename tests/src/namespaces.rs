@@ -1,4 +1,5 @@
-//! The network, mount and PID namespaces of one test node, client or switch. Killing their first process ends everything in them.
+//! The network, mount and PID namespaces of one test node, client or switch. Killing their first process ends
+//! everything in them.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
@@ -17,7 +18,8 @@ use crate::runs::Process;
 pub struct Namespaces {
     name: String,
     init: Process,
-    /// The `unshare` that waits for the first process. Its standard input is the pipe that keeps the first process alive, so both exit with the harness.
+    /// The `unshare` that waits for the first process. Its standard input is the pipe that keeps the first
+    /// process alive, so both exit with the harness.
     holder: Mutex<Child>,
 }
 

@@ -1,5 +1,5 @@
-//! Sets up the addresses and the switch of a test cluster, and injects faults. It can pull a cable, separate two nodes, or drop
-//! packets with a foreign source address.
+//! Sets up the addresses and the switch of a test cluster, and injects faults. It can pull a cable, separate
+//! two nodes, or drop packets with a foreign source address.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -14,7 +14,8 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::command;
 use crate::namespaces::Namespaces;
 
-/// The segment is 192.168.50.0/24. Nodes start at .1, and other members at .250. The range from .100 to .249 is free for floating IPs.
+/// The segment is 192.168.50.0/24. Nodes start at .1, and other members at .250. The range from .100 to .249
+/// is free for floating IPs.
 pub const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 250);
 const PREFIX: u8 = 24;
 
@@ -69,7 +70,8 @@ pub fn create_bridge(switch: &Namespaces) -> Result<()> {
     disable_bridge_netfilter(switch)
 }
 
-/// A real switch passes no frames through a firewall. Linux bridges do where Docker runs, which costs more than everything else between two nodes.
+/// A real switch passes no frames through a firewall. Linux bridges do where Docker runs, which costs more
+/// than everything else between two nodes.
 fn disable_bridge_netfilter(switch: &Namespaces) -> Result<()> {
     let off =
         "cd /proc/sys/net/bridge 2>/dev/null || exit 0; for name in bridge-nf-call-*; do echo 0 >$name; done";
@@ -107,10 +109,12 @@ pub fn plug_in(switch: &Namespaces, member: &Namespaces, address: Ipv4Addr) -> R
 
 /// Sets the member's port down the moment its first process, which holds the named pipe `line`, dies.
 pub fn unplug_on_death(switch: &Namespaces, testbox: &Path, member: &str, line: &Path) -> Result<()> {
-    // The process must not inherit the harness's output, because a reader of that output would wait for this process, too.
+    // The process must not inherit the harness's output, because a reader of that output would wait for this
+    // process, too.
     let errors = line.with_extension("errors");
     let log = File::create(&errors).with_context(|| format!("write {}", errors.display()))?;
-    // The process gets top priority, so that the port is down before the dying node's processes send their last packets.
+    // The process gets top priority, so that the port is down before the dying node's processes send their
+    // last packets.
     let mut child = switch
         .command("chrt")
         .args(["--fifo", "50"])
@@ -120,7 +124,8 @@ pub fn unplug_on_death(switch: &Namespaces, testbox: &Path, member: &str, line: 
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(log)
-        // The process gets its own group, because it outlives a harness that keeps its cluster. The harness handles Ctrl-C.
+        // The process gets its own group, because it outlives a harness that keeps its cluster. The harness
+        // handles Ctrl-C.
         .process_group(0)
         .spawn()
         .context("start the cable")?;
@@ -152,10 +157,12 @@ pub fn set_bridged(switch: &Namespaces, member: &str, bridged: bool) -> Result<(
     configure(switch, &[format!("link set {member} {to}")])
 }
 
-/// With `cut`, the member's NIC segments what it sends and merges what it receives, like a real NIC without segmentation offload. Otherwise it passes GSO packets, which are never segmented here.
+/// With `cut`, the member's NIC segments what it sends and merges what it receives, like a real NIC without
+/// segmentation offload. Otherwise it passes GSO packets, which are never segmented here.
 pub fn force_segmentation(switch: &Namespaces, member: &Namespaces, cut: bool) -> Result<()> {
     let (bundles, join) = if cut { ("off", "on") } else { ("on", "off") };
-    // A veth merges only packets that its peer could not have sent as one GSO packet (drivers/net/veth.c, veth_skb_is_eligible_for_gro).
+    // A veth merges only packets that its peer could not have sent as one GSO packet (drivers/net/veth.c,
+    // veth_skb_is_eligible_for_gro).
     let card = ["eth0", "tso", bundles, "gro", join];
     let port = [member.name(), "tso", bundles];
     for (space, options) in [(member, &card[..]), (switch, &port[..])] {
@@ -178,7 +185,8 @@ pub fn set_isolated(switch: &Namespaces, member: &str, isolated: bool) -> Result
     )
 }
 
-/// Turns source filtering on or off. With it, the switch drops the member's packets that have a foreign source address, as clouds do.
+/// Turns source filtering on or off. With it, the switch drops the member's packets that have a foreign
+/// source address, as clouds do.
 pub fn set_source_filter(switch: &Namespaces, member: &str, address: Ipv4Addr, strict: bool) -> Result<()> {
     let table = format!("strict_{member}");
     let rules = if strict {
@@ -195,7 +203,8 @@ pub fn set_source_filter(switch: &Namespaces, member: &str, address: Ipv4Addr, s
     Ok(())
 }
 
-/// Removes the member's veth permanently, as its death does. A dead member's network namespace may have removed the veth already.
+/// Removes the member's veth permanently, as its death does. A dead member's network namespace may have
+/// removed the veth already.
 pub fn unplug(switch: &Namespaces, member: &str) -> Result<()> {
     match configure(switch, &[format!("link delete {member}")]) {
         Err(_) if !is_plugged_in(switch, member)? => Ok(()),

@@ -1,5 +1,5 @@
-//! Provides Debian's newest `nft` and its libraries in `target/nft`. Newer versions reserve more words, so they may refuse rules that
-//! the installed version accepts.
+//! Provides Debian's newest `nft` and its libraries in `target/nft`. Newer versions reserve more words, so
+//! they may refuse rules that the installed version accepts.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -25,7 +25,8 @@ pub fn install() -> Result<()> {
     install_in(&target_dir(), &debian_testing::host_architecture()?)
 }
 
-/// Installs the newest `nft` into the folder `target`. `architecture` is Debian's name for the processor, such as `arm64`.
+/// Installs the newest `nft` into the folder `target`. `architecture` is Debian's name for the processor,
+/// such as `arm64`.
 pub fn install_in(target: &Path, architecture: &str) -> Result<()> {
     let tree = debian_testing::unpack(&["nftables"], architecture, &target.join("nft/tree"))?;
     let dir = target.join(BIN_DIR);

@@ -1,5 +1,5 @@
-//! One node of a test cluster, with its dockerd (`daemon.json`) and agent. Starts, restarts, kills and disconnects the node. Also sets
-//! the timeout for docker commands, which `node/commands.rs` runs.
+//! One node of a test cluster, with its dockerd (`daemon.json`) and agent. Starts, restarts, kills and
+//! disconnects the node. Also sets the timeout for docker commands, which `node/commands.rs` runs.
 
 mod clock;
 mod commands;
@@ -96,7 +96,8 @@ impl Node {
         self.address
     }
 
-    /// Returns the agent's socket as a DOCKER_HOST value. In a cluster without agents, returns the Engine's socket.
+    /// Returns the agent's socket as a DOCKER_HOST value. In a cluster without agents, returns the Engine's
+    /// socket.
     pub fn docker_host(&self) -> String {
         match self.settings.agent {
             Some(_) => format!("unix://{}/docker.sock", self.directory.display()),
@@ -129,7 +130,8 @@ impl Node {
             &self.name,
             &self.liveness_pipe(),
         )?;
-        // The agent starts before dockerd, as in the systemd unit. A dockerd that finds Skep's containers waits half a minute for their network driver.
+        // The agent starts before dockerd, as in the systemd unit. A dockerd that finds Skep's containers
+        // waits half a minute for their network driver.
         let agent = self.settings.agent.is_some().then(|| self.spawn_agent(&space));
         let agent = agent.transpose()?;
         let has_agent = agent.is_some();
@@ -153,7 +155,8 @@ impl Node {
         self.spawn(space, "dockerd", &arguments.map(String::from))
     }
 
-    /// Restarts dockerd like `systemctl restart docker`. Its containers stop, unless the node has live-restore.
+    /// Restarts dockerd like `systemctl restart docker`. Its containers stop, unless the node has
+    /// live-restore.
     pub fn restart_dockerd(&self) -> Result<()> {
         self.without_dockerd(|| Ok(()))
     }
@@ -188,7 +191,8 @@ impl Node {
         done
     }
 
-    /// Restarts dockerd with `userns-remap`: root in its containers is then this user and this group of the node.
+    /// Restarts dockerd with `userns-remap`: root in its containers is then this user and this group of the
+    /// node.
     pub fn remap_users(&self, uid: u32, gid: u32) -> Result<()> {
         let script = format!(
             r#"set -e; cd /etc/docker; echo daemon:{uid}:65536 > subuid; echo daemon:{gid}:65536 > subgid
@@ -374,7 +378,9 @@ impl Node {
         Ok(())
     }
 
-    /// Cuts the node's power, and returns the Unix time in ms. The link goes down first, because a real host falls silent, while this kernel closes the connections of killed processes. [`Self::kill`] or [`Self::revive`] removes the node's switch port.
+    /// Cuts the node's power, and returns the Unix time in ms. The link goes down first, because a real host
+    /// falls silent, while this kernel closes the connections of killed processes. [`Self::kill`] or
+    /// [`Self::revive`] removes the node's switch port.
     pub fn kill_now(&self) -> Result<u128> {
         let init = self.space()?.init();
         let killed_ms = client::unix_ms();

@@ -1,4 +1,5 @@
-//! Pauses a node's processes briefly, or starves them of CPU time. The swarm must not mistake such a node for a dead one.
+//! Pauses a node's processes briefly, or starves them of CPU time. The swarm must not mistake such a node for
+//! a dead one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -106,7 +107,10 @@ fn stop(pid: i32) -> Result<()> {
     Ok(())
 }
 
-/// An `nsenter` whose child stops would stop itself, and nothing would resume it. The child, once killed, would stay a zombie and keep a dead node's namespaces alive. So the waiting parents are stopped first and resumed last. They must be stopped before the first child is, because a waiting process that a signal wakes checks its children once more (do_wait, kernel/exit.c).
+/// An `nsenter` whose child stops would stop itself, and nothing would resume it. The child, once killed,
+/// would stay a zombie and keep a dead node's namespaces alive. So the waiting parents are stopped first and
+/// resumed last. They must be stopped before the first child is, because a waiting process that a signal
+/// wakes checks its children once more (do_wait, kernel/exit.c).
 fn pause(processes: &BTreeSet<i32>, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let waits =
         |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "nsenter\n");

@@ -1,4 +1,5 @@
-//! Runs a password-protected image registry for tests, and logs in to it. The server is in `tests/testbox/src/registry.rs`.
+//! Runs a password-protected image registry for tests, and logs in to it. The server is in
+//! `tests/testbox/src/registry.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,8 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Serves busybox under each of the tags in every repository. Clients must send `auth`, the base64 of `user:password`.
+    /// Serves busybox under each of the tags in every repository. Clients must send `auth`, the base64 of
+    /// `user:password`.
     pub fn start(cluster: &Cluster, auth: &str, tags: &[&str]) -> Result<Self> {
         Self::start_on(&cluster.client, &cluster.settings.images, auth, tags)
     }

@@ -1,5 +1,5 @@
-//! Removes the processes, folders, cgroups and mount points of a test run. This happens at the end of the run or on Ctrl-C. If the run
-//! was killed, the next run cleans up.
+//! Removes the processes, folders, cgroups and mount points of a test run. This happens at the end of the run
+//! or on Ctrl-C. If the run was killed, the next run cleans up.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -214,14 +214,16 @@ fn read(directory: &Path) -> Result<Record> {
     serde_json::from_slice(&text).with_context(|| format!("{}", path.display()))
 }
 
-/// Kills all processes of the run, and removes its cgroups and files. Continues after an error, and returns the first error, which names what is left.
+/// Kills all processes of the run, and removes its cgroups and files. Continues after an error, and returns
+/// the first error, which names what is left.
 pub fn remove(directory: &Path) -> Result<()> {
     let mut errors = Vec::new();
     if let Ok(record) = read(directory) {
         errors.extend(end_processes(&record.first_processes).err());
         errors.extend(remove_cgroups(&record.cgroup).err());
         errors.extend(remove_tree(&record.data).err());
-        // The kernel allows removing a directory that is a mount point in another namespace, and removes the mount with it.
+        // The kernel allows removing a directory that is a mount point in another namespace, and removes the
+        // mount with it.
         let unused = others(directory).is_empty();
         for path in record.mount_points.iter().filter(|_| unused) {
             // Something else may be using the directory, so it is removed only if it is empty.

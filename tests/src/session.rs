@@ -1,4 +1,6 @@
-//! Generates client traffic: long-lived connections, new connections at a fixed rate, or repeated UDP requests. Reports errors, the longest wait, and whether the responding task changed. The client programs are `tests/testbox/src/{session,websocket,connect,availability}.rs`.
+//! Generates client traffic: long-lived connections, new connections at a fixed rate, or repeated UDP
+//! requests. Reports errors, the longest wait, and whether the responding task changed. The client programs
+//! are `tests/testbox/src/{session,websocket,connect,availability}.rs`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -68,7 +70,8 @@ pub struct Sessions {
     load: Background,
 }
 
-/// The command that tells a program in a container to end, until that command has run. The docker CLI passes no signal on to `exec`.
+/// The command that tells a program in a container to end, until that command has run. The docker CLI passes
+/// no signal on to `exec`.
 struct StopCommand(Mutex<Option<Command>>);
 
 impl StopCommand {
@@ -217,7 +220,8 @@ pub struct AvailabilityReport {
 pub struct Gap(pub u128, pub u64);
 
 impl AvailabilityReport {
-    /// Returns the longest gap that overlaps the range from `from_ms` to `to_ms` (Unix time), and the longest gap that does not. Each is 0 if there is no such gap.
+    /// Returns the longest gap that overlaps the range from `from_ms` to `to_ms` (Unix time), and the longest
+    /// gap that does not. Each is 0 if there is no such gap.
     pub fn longest_over(&self, from_ms: u128, to_ms: u128) -> (u64, u64) {
         let is_over = |gap: &&Gap| gap.0 <= to_ms && gap.0 + u128::from(gap.1) >= from_ms;
         let (over, others): (Vec<&Gap>, Vec<&Gap>) = self.gaps.iter().partition(is_over);
@@ -241,7 +245,8 @@ fn parse<T: DeserializeOwned>(line: &str) -> Result<T> {
 }
 
 impl Client {
-    /// Opens `count` sessions with the test server at `address` (`ADDRESS:PORT`), and keeps them for `length`. Returns when all are open. `interval` is the delay between a response and the next request.
+    /// Opens `count` sessions with the test server at `address` (`ADDRESS:PORT`), and keeps them for
+    /// `length`. Returns when all are open. `interval` is the delay between a response and the next request.
     pub fn start_sessions(
         &self,
         address: &str,
@@ -255,7 +260,8 @@ impl Client {
         Sessions::open(load, None, count).with_context(|| format!("{} sessions with {address}", kind.name()))
     }
 
-    /// Opens `count` WebSockets with `host` through `address` (`ADDRESS:PORT`), and returns when all are open. Messages go to and fro.
+    /// Opens `count` WebSockets with `host` through `address` (`ADDRESS:PORT`), and returns when all are
+    /// open. Messages go to and fro.
     pub fn start_websockets(
         &self,
         address: &str,

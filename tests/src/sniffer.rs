@@ -1,4 +1,5 @@
-//! Checks whether a network is encrypted. Captures on the test cluster's switch, and counts the packets in which the test server's response is readable. The capturing program is in `tests/testbox/src/sniffer.rs`.
+//! Checks whether a network is encrypted. Captures on the test cluster's switch, and counts the packets in
+//! which the test server's response is readable. The capturing program is in `tests/testbox/src/sniffer.rs`.
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;

@@ -1,6 +1,7 @@
 //! Runs tests in order on a shared fixture, such as a cluster, and drops the fixture at the end.
 //!
-//! libtest never drops statics, so a shared cluster would outlive the tests. Suites therefore use libtest-mimic.
+//! libtest never drops statics, so a shared cluster would outlive the tests. Suites therefore use
+//! libtest-mimic.
 
 pub mod report;
 
@@ -41,12 +42,14 @@ impl CommandLine {
     }
 }
 
-/// Runs the tests that the command line selects. Builds the fixture only if a test runs. A failed test does not stop the others.
+/// Runs the tests that the command line selects. Builds the fixture only if a test runs. A failed test does
+/// not stop the others.
 pub fn run<F: Send + 'static>(build: impl FnOnce() -> Result<F>, tests: &[Test<F>]) -> ExitCode {
     run_with_reset(build, |_| Ok(()), tests)
 }
 
-/// Like [`run`], but calls `reset` after a failed test, so that the failure does not spread to the next tests.
+/// Like [`run`], but calls `reset` after a failed test, so that the failure does not spread to the next
+/// tests.
 pub fn run_with_reset<F: Send + 'static>(
     build: impl FnOnce() -> Result<F>,
     reset: fn(&F) -> Result<()>,

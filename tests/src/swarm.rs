@@ -1,5 +1,6 @@
-//! Helpers that tests and demos use to drive a swarm through the docker CLI. They form the swarm and wait for nodes and replicas. They
-//! also look up a service's containers, its virtual IP, and the addresses of a DNS name.
+//! Helpers that tests and demos use to drive a swarm through the docker CLI. They form the swarm and wait for
+//! nodes and replicas. They also look up a service's containers, its virtual IP, and the addresses of a DNS
+//! name.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -16,7 +17,8 @@ use crate::wait;
 /// The longest that a service may take to start or to end.
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The delay between two polls while containers start or stop. Each docker command takes CPU time from these containers.
+/// The delay between two polls while containers start or stop. Each docker command takes CPU time from these
+/// containers.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Anything that has a docker CLI: a node of a cluster, or a machine.
@@ -29,7 +31,8 @@ pub trait Docker {
         self.docker(arguments)?.ok()
     }
 
-    /// See [`Node::wait_until_all_applied`]. Machines do not wait, because their swarm may be Docker's or that of an older release.
+    /// See [`Node::wait_until_all_applied`]. Machines do not wait, because their swarm may be Docker's or
+    /// that of an older release.
     fn wait_until_all_applied(&self) -> Result<()> {
         Ok(())
     }
@@ -184,7 +187,8 @@ pub fn replicas(node: &impl Docker, service: &str) -> Result<String> {
         .to_string())
 }
 
-/// Waits until the service shows `wanted`, such as `6/6`, and then until all nodes know its tasks. Returns how long the first wait took.
+/// Waits until the service shows `wanted`, such as `6/6`, and then until all nodes know its tasks. Returns
+/// how long the first wait took.
 pub fn wait_for_replicas(
     node: &impl Docker,
     service: &str,
@@ -206,7 +210,8 @@ pub fn wait_for_replicas(
     })
 }
 
-/// Creates a service of test servers in the background, and waits until it shows `wanted`, such as `3/3`. Returns its containers.
+/// Creates a service of test servers in the background, and waits until it shows `wanted`, such as `3/3`.
+/// Returns its containers.
 pub fn create(cluster: &Cluster, name: &str, options: &[&str], wanted: &str) -> Result<Vec<TaskContainer>> {
     let arguments = ["service", "create", "--quiet", "--detach", "--name", name];
     let first = cluster.node(1);
@@ -312,7 +317,8 @@ pub fn resolve(node: &Node, container: &str, name: &str) -> Result<BTreeSet<Ipv4
         .collect()
 }
 
-/// Sends `count` requests to `url` from inside the container, and returns the host names of the servers that responded. Fails if a request failed.
+/// Sends `count` requests to `url` from inside the container, and returns the host names of the servers that
+/// responded. Fails if a request failed.
 pub fn responding_hosts(node: &Node, container: &str, url: &str, count: usize) -> Result<BTreeSet<String>> {
     let output = node.docker(&[
         "exec",

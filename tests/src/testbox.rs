@@ -1,4 +1,5 @@
-//! Builds `skep-testbox`, the static program that runs inside test nodes and images. See `tests/testbox/src/main.rs` for its commands.
+//! Builds `skep-testbox`, the static program that runs inside test nodes and images. See
+//! `tests/testbox/src/main.rs` for its commands.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -8,13 +9,15 @@ use anyhow::{Context, Result};
 
 use crate::{command, target_dir, workspace};
 
-/// Only ends a build that hangs. The build has the lowest priority, so it can take as long as all other builds on the machine.
+/// Only ends a build that hangs. The build has the lowest priority, so it can take as long as all other
+/// builds on the machine.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The environment variable that names a finished program, for machines without a compiler.
 pub const PREBUILT_VAR: &str = "SKEP_TESTBOX";
 
-/// Returns the path of the program, and builds it first if its sources are newer. Larger builds that run meanwhile get the CPU first.
+/// Returns the path of the program, and builds it first if its sources are newer. Larger builds that run
+/// meanwhile get the CPU first.
 pub fn build() -> Result<PathBuf> {
     match std::env::var_os(PREBUILT_VAR) {
         Some(path) => Ok(path.into()),
@@ -22,7 +25,8 @@ pub fn build() -> Result<PathBuf> {
     }
 }
 
-/// Builds the test program for a target of rustc, and returns its path. A foreign target needs its own `linker`.
+/// Builds the test program for a target of rustc, and returns its path. A foreign target needs its own
+/// `linker`.
 pub fn build_for(triple: &str, linker: Option<&str>) -> Result<PathBuf> {
     let linker = linker
         .map(|linker| format!(" -Clinker={linker}"))

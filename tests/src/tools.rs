@@ -1,5 +1,5 @@
-//! Lists the third-party tools of the tests with their versions (Docker's Python SDK, Ansible, dockerode, schemathesis, playwright),
-//! and installs them for `cargo xtask setup`.
+//! Lists the third-party tools of the tests with their versions (Docker's Python SDK, Ansible, dockerode,
+//! schemathesis, playwright), and installs them for `cargo xtask setup`.
 //!
 //! The tools go into the target directory. They need only Python and Node from the machine.
 

@@ -1,10 +1,12 @@
-//! Waits until a condition is true or a deadline passes. The timeout error names the condition and shows the last result.
+//! Waits until a condition is true or a deadline passes. The timeout error names the condition and shows the
+//! last result.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// The environment variable with a whole number that multiplies all waits and the deadlines of commands, for emulated processors.
+/// The environment variable with a whole number that multiplies all waits and the deadlines of commands, for
+/// emulated processors.
 pub const SLOWNESS_VAR: &str = "SKEP_TEST_SLOWNESS";
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -18,9 +20,11 @@ pub(crate) fn scale_timeout(time: Duration) -> Duration {
     time * factor.unwrap_or(1)
 }
 
-/// Calls `probe` until it returns a value. An error or `None` means "not yet". Returns the value and the elapsed time. At the deadline, the error names `what` and shows the last result.
+/// Calls `probe` until it returns a value. An error or `None` means "not yet". Returns the value and the
+/// elapsed time. At the deadline, the error names `what` and shows the last result.
 ///
-/// The pause between two calls grows with the wait. Most probes start a program, which takes CPU time from the nodes.
+/// The pause between two calls grows with the wait. Most probes start a program, which takes CPU time from
+/// the nodes.
 pub fn until<T>(
     what: &str,
     deadline: Duration,

@@ -1,4 +1,5 @@
-//! A web server outside the swarm that stores the JSON posted to it. It stands in for a chat service that receives alerts.
+//! A web server outside the swarm that stores the JSON posted to it. It stands in for a chat service that
+//! receives alerts.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,5 +1,5 @@
-//! Tests the test harness itself. Nodes must behave like separate machines that can be cut off, paused and killed. A run must leave
-//! nothing behind.
+//! Tests the test harness itself. Nodes must behave like separate machines that can be cut off, paused and
+//! killed. A run must leave nothing behind.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -196,7 +196,8 @@ fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
         .start_connects(&address, 100, Duration::from_secs(2))?;
     let mut answers = None;
     node.pause_during(|| {
-        // The requests begin during the pause, because a busy machine may take longer to pause the node than they last.
+        // The requests begin during the pause, because a busy machine may take longer to pause the node than
+        // they last.
         let host = node.address().to_string();
         let interval = Duration::from_millis(50);
         answers = Some(cluster.client.start_availability_probe(
@@ -291,7 +292,8 @@ fn a_killed_node_is_dead_and_starts_again_with_its_disk(cluster: &Cluster) -> Re
     Ok(())
 }
 
-/// Real Swarm shows that the nodes are good enough for an orchestrator, and that the helpers in [`swarm`] match Swarm's output. Swarm has no VIPs here, because they need IPVS.
+/// Real Swarm shows that the nodes are good enough for an orchestrator, and that the helpers in [`swarm`]
+/// match Swarm's output. Swarm has no VIPs here, because they need IPVS.
 fn dockers_own_swarm_runs_on_the_nodes(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     swarm::form(cluster)?;

@@ -1,8 +1,8 @@
-//! Checks `Cargo.lock` against a snapshot of the RustSec advisory database, without the network. `cargo xtask lint` runs the check,
-//! and `cargo xtask advisories` refreshes the snapshot.
+//! Checks `Cargo.lock` against a snapshot of the RustSec advisory database, without the network.
+//! `cargo xtask lint` runs the check, and `cargo xtask advisories` refreshes the snapshot.
 //!
-//! The snapshot has the advisories of all crates, so a dependency that is added later is checked too. `cargo deny` is not used,
-//! because it needs the whole database as a git repository.
+//! The snapshot has the advisories of all crates, so a dependency that is added later is checked too.
+//! `cargo deny` is not used, because it needs the whole database as a git repository.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,8 @@ const DATABASE_URL: &str = "https://github.com/RustSec/advisory-db";
 const SNAPSHOT_FILE: &str = "advisories/snapshot.tsv";
 const ACCEPTED_FILE: &str = "advisories/accepted.txt";
 
-/// Replaces the snapshot, and then checks the dependencies. `from` is a local copy of the database. If it is `None`, the database is cloned with git.
+/// Replaces the snapshot, and then checks the dependencies. `from` is a local copy of the database. If it is
+/// `None`, the database is cloned with git.
 pub fn refresh(from: Option<&Path>) -> Result<()> {
     let clone = target_dir().join("advisory-db");
     if from.is_none() {
@@ -142,7 +143,8 @@ fn find_problems(snapshot: &str, lock: &str, accepted: &str) -> Result<Vec<Strin
     Ok(problems)
 }
 
-/// As in Cargo, a pre-release matches a range only if the range names a pre-release of that version. So in doubt, it counts as affected.
+/// As in Cargo, a pre-release matches a range only if the range names a pre-release of that version. So in
+/// doubt, it counts as affected.
 fn matches_any(version: &Version, ranges: &str) -> Result<bool> {
     let ranges = ranges.split_terminator(" | ").map(VersionReq::parse);
     let ranges: Vec<VersionReq> = ranges.collect::<Result<_, _>>()?;

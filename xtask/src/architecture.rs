@@ -1,4 +1,5 @@
-//! The processor architectures that Skep is built for, and how this machine compiles and runs the programs of each.
+//! The processor architectures that Skep is built for, and how this machine compiles and runs the programs of
+//! each.
 
 use std::fs::File;
 use std::io::Read;
@@ -60,8 +61,8 @@ impl Architecture {
         PathBuf::from(format!("/usr/{}-linux-gnu", self.machine_name()))
     }
 
-    /// Makes a cargo command compile for this architecture. A native build gets no `--target`, so that it shares its results with
-    /// all other builds.
+    /// Makes a cargo command compile for this architecture. A native build gets no `--target`, so that it
+    /// shares its results with all other builds.
     pub fn configure_cargo(self, cargo: &mut Command) {
         if !self.is_native() {
             let linker = format!(
@@ -110,7 +111,8 @@ impl Program {
         })
     }
 
-    /// A command that runs the program on this machine. A foreign program runs in QEMU, with the libraries of Debian's cross compiler.
+    /// A command that runs the program on this machine. A foreign program runs in QEMU, with the libraries of
+    /// Debian's cross compiler.
     pub fn command(&self) -> Command {
         if self.architecture.is_native() {
             return Command::new(&self.path);

@@ -1,6 +1,7 @@
-//! `cargo xtask bench`: measures how long a release build takes to create a service and to replace a killed task, compared with plain
-//! `docker run`. Also measures the agent's memory and the eBPF programs. `bench/control.rs`, `bench/gateway.rs`, `bench/ingress.rs`
-//! and `bench/net.rs` compare Skep with Swarm, keepalived and others.
+//! `cargo xtask bench`: measures how long a release build takes to create a service and to replace a killed
+//! task, compared with plain `docker run`. Also measures the agent's memory and the eBPF programs.
+//! `bench/control.rs`, `bench/gateway.rs`, `bench/ingress.rs` and `bench/net.rs` compare Skep with Swarm,
+//! keepalived and others.
 
 mod agent;
 pub mod command;
@@ -155,7 +156,8 @@ fn measure_replace(cluster: &Cluster) -> Result<Duration> {
     Ok(took)
 }
 
-/// Prints the size, verified instruction count and time per run of each eBPF program, under external requests.
+/// Prints the size, verified instruction count and time per run of each eBPF program, under external
+/// requests.
 fn measure_programs(cluster: &Cluster) -> Result<()> {
     let before = fs::read_to_string(BPF_STATS_SYSCTL).with_context(|| format!("read {BPF_STATS_SYSCTL}"))?;
     fs::write(BPF_STATS_SYSCTL, "1")?;
@@ -194,7 +196,8 @@ fn measure_under_load(cluster: &Cluster, requests: usize) -> Result<()> {
     Ok(())
 }
 
-/// Returns the number of verified instructions by program id, read from the agent's file descriptors (proc(5), fdinfo of a BPF program).
+/// Returns the number of verified instructions by program id, read from the agent's file descriptors
+/// (proc(5), fdinfo of a BPF program).
 fn verified_instructions(node: &Node) -> Result<BTreeMap<u64, u64>> {
     let directory = format!("/proc/{}/fdinfo", node.agent()?.pid);
     let mut found = BTreeMap::new();

@@ -1,7 +1,8 @@
 //! Finds a rustc and a bpf-linker that can build the eBPF programs together.
 //!
-//! bpf-linker reads rustc's LLVM bitcode, so both must have the same major version of LLVM. rustc also needs a `core` for BPF: Debian
-//! ships one prebuilt, and rustup's toolchains compile one from rust-src. The rest of the workspace builds with any newer Rust.
+//! bpf-linker reads rustc's LLVM bitcode, so both must have the same major version of LLVM. rustc also needs
+//! a `core` for BPF: Debian ships one prebuilt, and rustup's toolchains compile one from rust-src. The rest
+//! of the workspace builds with any newer Rust.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -71,7 +72,8 @@ impl Compiler {
         })
     }
 
-    /// Returns the cargo to use with this rustc. `-Zbuild-std` is unstable, so it needs the cargo of the same toolchain.
+    /// Returns the cargo to use with this rustc. `-Zbuild-std` is unstable, so it needs the cargo of the same
+    /// toolchain.
     pub fn cargo(&self) -> PathBuf {
         match self.builds_core {
             true => self.rustc.with_file_name("cargo"),
@@ -80,7 +82,8 @@ impl Compiler {
     }
 }
 
-/// Checks that bpf-linker is in PATH and has the right LLVM. A statically linked LLVM cannot be checked, and passes.
+/// Checks that bpf-linker is in PATH and has the right LLVM. A statically linked LLVM cannot be checked, and
+/// passes.
 pub fn check_linker() -> Result<()> {
     let path = output(Command::new("sh").args(["-c", "command -v bpf-linker"]))
         .context("bpf-linker is not in PATH: `cargo xtask setup` installs it")?;

@@ -1,5 +1,5 @@
-//! `cargo xtask build-ebpf`: compiles the eBPF programs that `ebpf/loader` embeds, and a helper program for benchmarks.
-//! `bpf_toolchain.rs` finds the compiler.
+//! `cargo xtask build-ebpf`: compiles the eBPF programs that `ebpf/loader` embeds, and a helper program for
+//! benchmarks. `bpf_toolchain.rs` finds the compiler.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -37,7 +37,8 @@ pub fn is_up_to_date() -> Result<bool> {
 /// Builds the objects unless they are newer than all their sources.
 ///
 /// # Errors
-/// When no compiler with a `core` for BPF is found, bpf-linker is missing or uses another LLVM version, or the build fails.
+/// When no compiler with a `core` for BPF is found, bpf-linker is missing or uses another LLVM version, or
+/// the build fails.
 pub fn run() -> Result<()> {
     let objects = BINARIES.map(object_path);
     if is_up_to_date()? {
@@ -111,7 +112,8 @@ fn output_dir() -> PathBuf {
     workspace_root().join(OUTPUT_DIR)
 }
 
-/// Returns the output directory. Each feature has its own target directory, so that the builds do not invalidate each other.
+/// Returns the output directory. Each feature has its own target directory, so that the builds do not
+/// invalidate each other.
 fn compile(root: &Path, feature: &str, binaries: &[&str], extra_flags: &[String]) -> Result<PathBuf> {
     let compiler = Compiler::find()?;
     println!("build-ebpf: compiling with {}", compiler.rustc.display());

@@ -1,5 +1,6 @@
-//! `cargo xtask demo`: starts three nodes, runs a demo, and removes the nodes. With `--keep`, the nodes keep running, and the command
-//! explains how to use them. The steps are in `demo/tour.rs`, `demo/ingress.rs` and `demo/gateway.rs`.
+//! `cargo xtask demo`: starts three nodes, runs a demo, and removes the nodes. With `--keep`, the nodes keep
+//! running, and the command explains how to use them. The steps are in `demo/tour.rs`, `demo/ingress.rs` and
+//! `demo/gateway.rs`.
 
 pub mod dashboard_proxy;
 mod gateway;

@@ -1,4 +1,5 @@
-//! `cargo xtask files`: lists the files of this repository and the purpose of each, so that a newcomer can find the right one.
+//! `cargo xtask files`: lists the files of this repository and the purpose of each, so that a newcomer can
+//! find the right one.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use skep_tests::{command, workspace};
 /// Width at which a line of text is wrapped, in characters.
 const WIDTH: usize = 120;
 
-/// Prints each file with the first paragraph of its header, grouped by directory. If `words` is not empty, prints only the files whose path or header contains one of them.
+/// Prints each file with the first paragraph of its header, grouped by directory. If `words` is not empty,
+/// prints only the files whose path or header contains one of them.
 ///
 /// # Errors
 /// When git cannot list the files.

@@ -1,6 +1,7 @@
-//! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's own rules
-//! (`lint/tidy.rs`), crate dependencies (`lint/layers.rs`), import cycles (`lint/cycles.rs`), required packages
-//! (`lint/required_crates.rs`), and security advisories (`advisories.rs`). It works offline after `setup`.
+//! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's
+//! own rules (`lint/tidy.rs`), crate dependencies (`lint/layers.rs`), import cycles (`lint/cycles.rs`),
+//! required packages (`lint/required_crates.rs`), and security advisories (`advisories.rs`). It works offline
+//! after `setup`.
 
 mod cycles;
 mod layers;
@@ -13,7 +14,8 @@ use anyhow::{Result, bail};
 use crate::setup::Purpose;
 use crate::{advisories, files, setup, step};
 
-/// Runs every check, even after one has failed, and fails if any did. With `is_quick`, runs only the checks that compile nothing.
+/// Runs every check, even after one has failed, and fails if any did. With `is_quick`, runs only the checks
+/// that compile nothing.
 pub fn run(is_quick: bool) -> Result<()> {
     let mut results = check_sources();
     if !is_quick {

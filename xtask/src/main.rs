@@ -1,5 +1,5 @@
-//! Defines the commands of `cargo xtask` and their options. All building and testing goes through these commands. Each command is
-//! implemented in the file of the same name.
+//! Defines the commands of `cargo xtask` and their options. All building and testing goes through these
+//! commands. Each command is implemented in the file of the same name.
 
 mod advisories;
 mod architecture;

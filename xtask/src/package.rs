@@ -1,6 +1,7 @@
-//! `cargo xtask package`: builds the Debian package, and an archive with `install.sh` for other distributions. Both contain the same
-//! files. This command generates the man pages, completions and licence texts (`package/licences.rs`). `agent/Cargo.toml` lists all
-//! files and dependencies (`package.metadata.deb`). `packaging/` has the steps for installation and removal.
+//! `cargo xtask package`: builds the Debian package, and an archive with `install.sh` for other
+//! distributions. Both contain the same files. This command generates the man pages, completions and licence
+//! texts (`package/licences.rs`). `agent/Cargo.toml` lists all files and dependencies
+//! (`package.metadata.deb`). `packaging/` has the steps for installation and removal.
 
 mod licences;
 
@@ -44,7 +45,8 @@ pub struct Source<'a> {
     pub version_override: Option<&'a str>,
     /// The output directory for the package and the archive.
     pub output: PathBuf,
-    /// The modification time of all packaged files, in seconds since 1970. `None` leaves the choice to the tools.
+    /// The modification time of all packaged files, in seconds since 1970. `None` leaves the choice to the
+    /// tools.
     pub time: Option<i64>,
 }
 
@@ -97,7 +99,8 @@ pub fn run(options: &Options) -> Result<()> {
 /// # Errors
 /// When a package cannot be built.
 pub fn build_upgrade_packages(program: &Path) -> Result<()> {
-    // Between two releases, `Cargo.toml` has the version of the previous one. apt must see the tested package as newer.
+    // Between two releases, `Cargo.toml` has the version of the previous one. apt must see the tested package
+    // as newer.
     let label = format!("{}+tested", env!("CARGO_PKG_VERSION"));
     let source = Source {
         version_override: Some(&label),
@@ -138,7 +141,8 @@ sed -i "s/^ExecStart=/Environment=SKEP_NEWEST_LEVEL=$next\n&/" "$unit"
 dpkg-deb -Znone --build "$work" "$2"
 "#;
 
-/// Builds a Debian package of an already built program. Requires the setup for `Purpose::Package`, and `setup::install_cross_compiler`.
+/// Builds a Debian package of an already built program. Requires the setup for `Purpose::Package`, and
+/// `setup::install_cross_compiler`.
 ///
 /// # Errors
 /// When a file cannot be created, or cargo-deb fails.
@@ -216,7 +220,8 @@ fn doc_pages(root: &Path) -> Result<Vec<String>> {
     Ok(pages)
 }
 
-/// Replaces each link to a file that is not in the package, such as the Vagrantfile, with the link's text. An image is replaced with its alt text.
+/// Replaces each link to a file that is not in the package, such as the Vagrantfile, with the link's text. An
+/// image is replaced with its alt text.
 fn strip_dead_links(text: &str, page: &str, pages: &[String]) -> String {
     let mut output = String::new();
     let mut rest = text;
@@ -264,7 +269,8 @@ fn cargo_deb(source: &Source, architecture: Architecture, is_quick: bool) -> Res
     if let Some(label) = source.version_override {
         cargo.args(["--deb-version", label]);
     }
-    // cargo-deb's own compression takes minutes in the debug build that `setup` installs. It also warns about files that it did not build.
+    // cargo-deb's own compression takes minutes in the debug build that `setup` installs. It also warns about
+    // files that it did not build.
     cargo.args(["--compress-system", "--quiet"]);
     if is_quick {
         cargo.args(["--fast", "--compress-type", "gz"]);

@@ -1,9 +1,10 @@
-//! Compiles the agent's dependencies early, while other steps install packages and build the eBPF programs. Those two steps use at
-//! most one core, so compiling early saves a minute or two on a new machine.
+//! Compiles the agent's dependencies early, while other steps install packages and build the eBPF programs.
+//! Those two steps use at most one core, so compiling early saves a minute or two on a new machine.
 
 use crate::step;
 
-/// Starts the build in the background. It is killed when this program exits. Later builds wait on cargo's lock, and reuse its results.
+/// Starts the build in the background. It is killed when this program exits. Later builds wait on cargo's
+/// lock, and reuse its results.
 pub fn start() {
     std::thread::spawn(|| {
         let mut cargo = step::cargo(&[

@@ -1,8 +1,10 @@
-//! `cargo xtask release VERSION`: checks that a release may be made, commits the version, makes all files, and sets the tag.
-//! If the tag exists already, the command makes only the files again. `docs/contributing/release.md` is the manual.
+//! `cargo xtask release VERSION`: checks that a release may be made, commits the version, makes all files,
+//! and sets the tag. If the tag exists already, the command makes only the files again.
+//! `docs/contributing/release.md` is the manual.
 //!
-//! All work happens in a temporary checkout (`release/git.rs`). The branch, the tag and `target/dist/VERSION` change only after the
-//! last file is made. A failed run leaves the checkout, so that the next run need not compile everything again.
+//! All work happens in a temporary checkout (`release/git.rs`). The branch, the tag and `target/dist/VERSION`
+//! change only after the last file is made. A failed run leaves the checkout, so that the next run need not
+//! compile everything again.
 
 mod apt;
 mod artifacts;
@@ -43,7 +45,8 @@ pub struct Options {
     /// The GnuPG key that signs the release: its fingerprint or its address
     #[arg(long, env = "SKEP_RELEASE_KEY")]
     key: String,
-    /// Packages this program with light compression, and compiles nothing. Meant for a rehearsal in a scratch clone. Repeat the option for the other architecture
+    /// Packages this program with light compression, and compiles nothing. Meant for a rehearsal in a scratch
+    /// clone. Repeat the option for the other architecture
     #[arg(long = "program", value_name = "PATH")]
     programs: Vec<PathBuf>,
 }
@@ -123,7 +126,8 @@ fn repo_state(git: &Git, version: Version) -> Result<RepoState> {
     })
 }
 
-/// Keeps a second release from using the same temporary checkout. The lock lasts until the returned file is closed.
+/// Keeps a second release from using the same temporary checkout. The lock lasts until the returned file is
+/// closed.
 fn lock(dist: &Path) -> Result<File> {
     fs::create_dir_all(dist).with_context(|| format!("make {}", dist.display()))?;
     let file = File::open(dist).with_context(|| format!("open {}", dist.display()))?;

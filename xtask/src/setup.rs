@@ -1,6 +1,7 @@
 //! `cargo xtask setup`: installs the missing packages and tools. `setup/prerequisites.rs` lists them.
 //!
-//! The command checks for each program or file itself, not for its package, so a tool may also be installed in any other way.
+//! The command checks for each program or file itself, not for its package, so a tool may also be installed
+//! in any other way.
 
 mod apt;
 mod prerequisites;
@@ -19,7 +20,8 @@ use crate::architecture::Architecture;
 use crate::bpf_toolchain::Compiler;
 use crate::{prebuild, step};
 
-/// Installs the missing tools for building a complete agent, and for these purposes. With `dry_run`, only lists them.
+/// Installs the missing tools for building a complete agent, and for these purposes. With `dry_run`, only
+/// lists them.
 pub fn run(purposes: &[Purpose], dry_run: bool) -> Result<()> {
     run_only(&[Purpose::BUILD, purposes].concat(), dry_run)
 }
@@ -85,7 +87,9 @@ fn print_missing(need: &Prerequisite) {
     println!("    missing: {} ({}): {how}", need.name, need.reason);
 }
 
-/// Installs packages and crates in parallel, because packages and clients mostly cost waiting time: apt unpacks on one core, and the network is slow. With `should_prebuild`, also starts the debug build of the agent.
+/// Installs packages and crates in parallel, because packages and clients mostly cost waiting time: apt
+/// unpacks on one core, and the network is slow. With `should_prebuild`, also starts the debug build of the
+/// agent.
 fn install(missing: &[&Prerequisite], should_prebuild: bool) -> Result<()> {
     let packages: Vec<&str> = missing.iter().flat_map(|need| need.packages()).copied().collect();
     if !packages.is_empty() {

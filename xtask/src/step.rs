@@ -1,5 +1,5 @@
-//! Prints each step of a command with its duration. If a step's program fails, shows the program's last lines of output. Steps can run
-//! in parallel; each output line then names its step.
+//! Prints each step of a command with its duration. If a step's program fails, shows the program's last lines
+//! of output. Steps can run in parallel; each output line then names its step.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -52,12 +52,14 @@ pub fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     result
 }
 
-/// Runs a command, and prints its output only if it fails. Meanwhile a spinner shows the last line. Without a terminal, that line is printed periodically.
+/// Runs a command, and prints its output only if it fails. Meanwhile a spinner shows the last line. Without a
+/// terminal, that line is printed periodically.
 pub fn run_quiet(what: &str, command: &mut Command) -> Result<()> {
     run_quiet_with_timeout(TIMEOUT, what, command)
 }
 
-/// Runs a compiler like [`run_quiet`], but without a timeout. On a small or busy machine, a healthy build can take hours.
+/// Runs a compiler like [`run_quiet`], but without a timeout. On a small or busy machine, a healthy build can
+/// take hours.
 pub fn compile(what: &str, command: &mut Command) -> Result<()> {
     run_quiet_with_timeout(Duration::MAX, what, command)
 }
@@ -105,7 +107,8 @@ fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) 
     Ok(())
 }
 
-/// Prints progress until the sender of `ended` is dropped. The last line may be old, because slow steps print little.
+/// Prints progress until the sender of `ended` is dropped. The last line may be old, because slow steps print
+/// little.
 fn print_progress_periodically(
     what: &str,
     begin: Instant,
@@ -143,7 +146,8 @@ pub fn run_verbose(what: &str, command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command that shares the terminal with another one. Its output is appended to the existing file `log`, and its last line is printed periodically. Ctrl-C stops both commands.
+/// Runs a command that shares the terminal with another one. Its output is appended to the existing file
+/// `log`, and its last line is printed periodically. Ctrl-C stops both commands.
 pub fn run_logged(what: &str, command: &mut Command, log: &Path) -> Result<()> {
     let file = File::options()
         .append(true)
@@ -173,7 +177,8 @@ pub fn run_logged(what: &str, command: &mut Command, log: &Path) -> Result<()> {
 
 /// Returns a command for the cargo that runs this program, with the workspace as its working directory.
 ///
-/// Removes the variables that `cargo run` sets for this package. Build scripts watch these variables, so ring and all its dependents would be rebuilt whenever cargo is run by hand in between.
+/// Removes the variables that `cargo run` sets for this package. Build scripts watch these variables, so ring
+/// and all its dependents would be rebuilt whenever cargo is run by hand in between.
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(skep_tests::workspace()).args(arguments);
@@ -184,7 +189,8 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
-/// Wraps a command so that it is killed when the thread that started it exits for any reason (prctl(2), PR_SET_PDEATHSIG).
+/// Wraps a command so that it is killed when the thread that started it exits for any reason (prctl(2),
+/// PR_SET_PDEATHSIG).
 pub fn with_pdeathsig(command: &Command) -> Command {
     let mut wrapped = Command::new("setpriv");
     wrapped

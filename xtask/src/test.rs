@@ -1,5 +1,5 @@
-//! `cargo xtask test`: chooses the layers that this machine can run, installs and builds what they need, and runs them.
-//! `test/layer.rs` defines the layers. The searches with seeds are in `test/search.rs`, and their
+//! `cargo xtask test`: chooses the layers that this machine can run, installs and builds what they need, and
+//! runs them. `test/layer.rs` defines the layers. The searches with seeds are in `test/search.rs`, and their
 //! planted bugs in `test/bugs.rs`.
 
 mod bugs;
@@ -102,7 +102,8 @@ pub fn run(options: &Options) -> Result<()> {
     summary.check(!options.all)
 }
 
-/// Removes the layers that this machine cannot run, and installs what the others need. Returns a summary with the skipped layers.
+/// Removes the layers that this machine cannot run, and installs what the others need. Returns a summary with
+/// the skipped layers.
 fn prepare(layers: &mut Vec<Layer>, allow_skips: bool) -> Result<Summary> {
     let mut summary = Summary {
         outcomes: Vec::new(),

@@ -1,6 +1,10 @@
-//! `cargo xtask vm`: runs the eBPF and node tests and a single-node swarm in a virtual machine, on the distribution's cloud kernel. This file also lists the tests that are skipped there. On Debian 12, the kernel is Linux 6.1, the oldest that Skep supports. It has WireGuard but no tcx.
+//! `cargo xtask vm`: runs the eBPF and node tests and a single-node swarm in a virtual machine, on the
+//! distribution's cloud kernel. This file also lists the tests that are skipped there. On Debian 12, the
+//! kernel is Linux 6.1, the oldest that Skep supports. It has WireGuard but no tcx.
 //!
-//! The guest reads this machine's root directory through virtiofs, and keeps its own writes in memory. A guest of another architecture gets Debian's programs for that architecture (`vm/rootfs.rs`). Without KVM, the guest is slow. The tests then show whether things work, but not how fast they are.
+//! The guest reads this machine's root directory through virtiofs, and keeps its own writes in memory. A
+//! guest of another architecture gets Debian's programs for that architecture (`vm/rootfs.rs`). Without KVM,
+//! the guest is slow. The tests then show whether things work, but not how fast they are.
 
 mod kernel;
 mod machine;
@@ -22,7 +26,9 @@ use crate::architecture::{Architecture, Program};
 use crate::setup::{self, Purpose, require_root};
 use crate::{build_agent, build_ebpf, step};
 
-/// The test targets that depend on the kernel, each with the tests to skip. No skipped test hides a bug. Without KVM, the CPU is too slow for the leases of floating IPs, for a flood, and for the packet rate of the restart test. Linux 6.1 has no tcx, and does not count the entries of a map.
+/// The test targets that depend on the kernel, each with the tests to skip. No skipped test hides a bug.
+/// Without KVM, the CPU is too slow for the leases of floating IPs, for a flood, and for the packet rate of
+/// the restart test. Linux 6.1 has no tcx, and does not count the entries of a map.
 const TARGETS: [(&str, &str); 4] = [
     (
         "ebpf",
@@ -36,7 +42,8 @@ const TARGETS: [(&str, &str); 4] = [
 const FOLDER_TESTS: &str = "traced freeze_reads mmap";
 /// The target that runs `vm/swarm.sh` with a release build.
 const SWARM: &str = "swarm";
-/// The target that migrates two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is named.
+/// The target that migrates two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is
+/// named.
 const MACHINES: &str = "machines";
 const TARGET_NAMES: [&str; TARGETS.len() + 2] = [
     TARGETS[0].0,
@@ -189,7 +196,8 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
     step::timed(&what, || machine::run(machine, TEST_MEMORY, &commands))
 }
 
-/// Builds the helpers that test nodes need, because a foreign guest has no compiler and no network. Returns the environment variable that points the tests to them.
+/// Builds the helpers that test nodes need, because a foreign guest has no compiler and no network. Returns
+/// the environment variable that points the tests to them.
 fn foreign_helpers(dir: &Path, architecture: Architecture) -> Result<String> {
     newest_nft::install_in(dir, architecture.debian_name())?;
     let testbox = testbox::build_for(&architecture.rust_target(), Some(&architecture.tool("gcc")))?;

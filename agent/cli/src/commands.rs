@@ -1,5 +1,6 @@
-//! Defines the subcommands of `skep` and their help texts. The options of `skep agent` are in `agent/host/src/options.rs`. The options of
-//! `skep ingress`, `swarm` and `upgrade` are in `commands/`. `commands/tables.rs` prints the tables.
+//! Defines the subcommands of `skep` and their help texts. The options of `skep agent` are in
+//! `agent/host/src/options.rs`. The options of `skep ingress`, `swarm` and `upgrade` are in `commands/`.
+//! `commands/tables.rs` prints the tables.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -138,7 +139,8 @@ pub enum Command {
         #[command(subcommand)]
         command: swarm::SwarmCommand,
     },
-    /// Save the swarm to an encrypted file: services, networks, secrets, configs and nodes, but not the data of volumes
+    /// Save the swarm to an encrypted file: services, networks, secrets, configs and nodes, but not the data
+    /// of volumes
     Backup(backup::Options),
     /// Restore a swarm from a backup, with this host as its only manager
     Restore(restore::Options),
@@ -186,7 +188,8 @@ pub enum Command {
 /// Parses the command line. Missing options come from the environment, the configuration file, or a default.
 ///
 /// # Errors
-/// The command is `agent` and the configuration file is invalid. The agent's helper processes and all other commands fall back to the defaults.
+/// The command is `agent` and the configuration file is invalid. The agent's helper processes and all other
+/// commands fall back to the defaults.
 pub fn parse() -> anyhow::Result<Cli> {
     let file = ConfigFile::read();
     let command = match &file {

@@ -1,4 +1,5 @@
-//! The entry point of `skep`. Sets the exit code, prints errors, and makes a panic end the agent. The subcommands are in `commands.rs`.
+//! The entry point of `skep`. Sets the exit code, prints errors, and makes a panic end the agent. The
+//! subcommands are in `commands.rs`.
 
 mod commands;
 
@@ -108,13 +109,15 @@ fn run(command: Command) -> anyhow::Result<()> {
     }
 }
 
-/// Call this before anything that could pick another provider: two TLS providers in one process cause a panic.
+/// Call this before anything that could pick another provider: two TLS providers in one process cause a
+/// panic.
 fn install_tls_provider() -> anyhow::Result<()> {
     let chosen = rustls::crypto::ring::default_provider().install_default();
     chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))
 }
 
-/// Aborts the process on a panic, so that it is restarted. The kernel keeps forwarding meanwhile, and a partly working agent would be worse.
+/// Aborts the process on a panic, so that it is restarted. The kernel keeps forwarding meanwhile, and a
+/// partly working agent would be worse.
 fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

@@ -1,6 +1,6 @@
-//! The client for the agent's socket, which serves both the Docker API and Skep's own endpoints (`/skep/...`).
-//! The socket's path comes from `DOCKER_HOST`, or else from the configuration file. If the agent rejects a
-//! request, the error contains the agent's message.
+//! The client for the agent's socket, which serves both the Docker API and Skep's own endpoints
+//! (`/skep/...`). The socket's path comes from `DOCKER_HOST`, or else from the configuration file. If the
+//! agent rejects a request, the error contains the agent's message.
 
 pub mod json;
 pub mod output;
@@ -142,7 +142,8 @@ pub async fn follow(path: &str) -> anyhow::Result<Lines> {
     }
 }
 
-/// Upgrades a request to a raw connection into the swarm. Returns a description of the target, and the connection.
+/// Upgrades a request to a raw connection into the swarm. Returns a description of the target, and the
+/// connection.
 pub async fn upgrade(path: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> {
     let socket = agent_socket()?;
     let request = Request::get(path)
@@ -224,7 +225,8 @@ struct ErrorResponse {
     message: String,
 }
 
-/// The agent's error message, without the gRPC prefix that Docker API scripts match on. `None` if the endpoint is unknown.
+/// The agent's error message, without the gRPC prefix that Docker API scripts match on. `None` if the
+/// endpoint is unknown.
 fn error_message(body: &[u8]) -> Option<String> {
     let body: ErrorResponse = serde_json::from_slice(body).ok()?;
     let message = Some(body.message.as_str()).filter(|m| *m != "page not found")?;

@@ -1,4 +1,6 @@
-//! Serves the dashboard (the web UI in crate `controller/`) while this node is a manager and the dashboard is on. Also creates the links that `skep ui` prints, and sets how long they are valid. `control/orchestrator/src/dashboard.rs` defines the settings.
+//! Serves the dashboard (the web UI in crate `controller/`) while this node is a manager and the dashboard is
+//! on. Also creates the links that `skep ui` prints, and sets how long they are valid.
+//! `control/orchestrator/src/dashboard.rs` defines the settings.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -139,7 +141,8 @@ pub fn finding(status: &DashboardStatus) -> Option<Finding> {
     Some(Finding::warning("dashboard", text, remedy))
 }
 
-/// Returns a host name that resolves to the dashboard, and for which the gateway has a certificate. `now` is in Unix seconds.
+/// Returns a host name that resolves to the dashboard, and for which the gateway has a certificate. `now` is
+/// in Unix seconds.
 pub async fn host_name(state: &ClusterState, now: i64) -> Option<String> {
     let listen = settings(state).ok().flatten()?.listen;
     match listen.ip().is_loopback() {
@@ -148,7 +151,8 @@ pub async fn host_name(state: &ClusterState, now: i64) -> Option<String> {
     }
 }
 
-/// Creates a link to this node's dashboard. `time` is its lifetime, such as `8h`. `now` is in Unix seconds. `own` is this node's address. The host name comes from [`host_name`].
+/// Creates a link to this node's dashboard. `time` is its lifetime, such as `8h`. `now` is in Unix seconds.
+/// `own` is this node's address. The host name comes from [`host_name`].
 ///
 /// # Errors
 /// When the dashboard is off, or the requested link is not allowed.

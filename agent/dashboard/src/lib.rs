@@ -1,5 +1,5 @@
-//! The dashboard: an HTTPS server that managers run for browsers (`skep ui on`). It serves the files in `pages/`, and proxies the page's
-//! requests to the API of its node.
+//! The dashboard: an HTTPS server that managers run for browsers (`skep ui on`). It serves the files in
+//! `pages/`, and proxies the page's requests to the API of its node.
 //!
 //! - [`controller`] starts and stops the server as the swarm's settings change, and chooses its certificate.
 //! - [`serve`] handles connections, sessions and headers.

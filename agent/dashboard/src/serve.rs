@@ -1,5 +1,5 @@
-//! Serves the dashboard: TLS, HTTP, and their limits. `serve/limits.rs` limits the number and lifetime of connections, and
-//! `core/allowlist.rs` decides which API requests are allowed.
+//! Serves the dashboard: TLS, HTTP, and their limits. `serve/limits.rs` limits the number and lifetime of
+//! connections, and `core/allowlist.rs` decides which API requests are allowed.
 
 use std::convert::Infallible;
 use std::io;
@@ -36,7 +36,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long in-flight responses may take to finish when a connection without a valid token is closed.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The max size of the headers of an HTTP/1 request, in bytes. Browsers also send the cookies of other services on the same host.
+/// The max size of the headers of an HTTP/1 request, in bytes. Browsers also send the cookies of other
+/// services on the same host.
 const MAX_HEADER_SIZE: usize = 64 << 10;
 
 /// The server's settings, which the agent supplies.
@@ -53,7 +54,8 @@ pub struct Settings {
 }
 
 /// # Errors
-/// Fails if the port is in use, for example. Binding to an address that this host does not have yet succeeds, because floating IPs move between hosts.
+/// Fails if the port is in use, for example. Binding to an address that this host does not have yet succeeds,
+/// because floating IPs move between hosts.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
@@ -134,7 +136,8 @@ async fn serve_connection(
     }
 }
 
-/// Runs a connection. When it expires, `close` starts a graceful shutdown. A browser that is still loading the page then reconnects.
+/// Runs a connection. When it expires, `close` starts a graceful shutdown. A browser that is still loading
+/// the page then reconnects.
 async fn run<C: Future>(
     connection: C,
     permit: &ConnectionPermit,

@@ -1,4 +1,5 @@
-//! Pure functions and types about containers: their state, their secrets and configs, and Docker's network driver protocol.
+//! Pure functions and types about containers: their state, their secrets and configs, and Docker's network
+//! driver protocol.
 
 pub mod autostart;
 pub mod container;

@@ -1,5 +1,6 @@
-//! Calls the node's Docker Engine. Sets the timeouts and API versions, and has the error messages for an Engine that does not answer.
-//! Also reads the Engine's platform, CPUs, memory, labels, plugins and generic resources for the node's report.
+//! Calls the node's Docker Engine. Sets the timeouts and API versions, and has the error messages for an
+//! Engine that does not answer. Also reads the Engine's platform, CPUs, memory, labels, plugins and generic
+//! resources for the node's report.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -214,7 +215,9 @@ impl Engine {
         })
     }
 
-    /// Makes the Engine discover the volume plugins that registered through a file. It loads plugins on first use, and listing volumes uses each one. This also discovers network drivers, including ours, so a stale plugin file does not delay later lists.
+    /// Makes the Engine discover the volume plugins that registered through a file. It loads plugins on first
+    /// use, and listing volumes uses each one. This also discovers network drivers, including ours, so a
+    /// stale plugin file does not delay later lists.
     pub async fn discover_volume_drivers(&self) -> Result<(), EngineError> {
         let docker = self.client("find drivers of", "the Docker Engine")?;
         let none = HashMap::from([("name", vec!["no volume has this name"])]);
@@ -224,7 +227,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Ids of all containers, stopped ones included; only those with `label` (`key` or `key=value`) if it is given.
+    /// Ids of all containers, stopped ones included; only those with `label` (`key` or `key=value`) if it is
+    /// given.
     pub async fn container_ids(&self, label: Option<&str>) -> Result<Vec<String>, EngineError> {
         let list = self.list(true, label.map(|label| ("label", label))).await?;
         Ok(list.into_iter().filter_map(|c| c.id).collect())
@@ -300,7 +304,8 @@ impl Engine {
         with_timeout("inspect", id, READ_TIMEOUT, docker.inspect_container(id, None)).await
     }
 
-    /// Lists the containers of all tasks, including those of a swarm that this node has left. List entries have no process id.
+    /// Lists the containers of all tasks, including those of a swarm that this node has left. List entries
+    /// have no process id.
     pub async fn list_task_containers(&self) -> Result<Vec<Container>, EngineError> {
         let rows = self.list(true, Some(("label", label::TASK_ID))).await?;
         Ok(rows.into_iter().filter_map(state::from_summary).collect())
@@ -364,7 +369,8 @@ impl Engine {
         Ok(id)
     }
 
-    /// Connects a running container to the `desired` networks, by Engine id, and disconnects it from all others.
+    /// Connects a running container to the `desired` networks, by Engine id, and disconnects it from all
+    /// others.
     ///
     /// # Errors
     /// The first error. The other networks are still tried.
@@ -422,7 +428,8 @@ impl Engine {
         )
     }
 
-    /// Removes a container with its anonymous volumes, killing it if it runs. Succeeds if the container is already gone.
+    /// Removes a container with its anonymous volumes, killing it if it runs. Succeeds if the container is
+    /// already gone.
     pub async fn remove(&self, id: &str) -> Result<(), EngineError> {
         let docker = self.client("remove", id)?;
         let options = RemoveContainerOptionsBuilder::default()
@@ -533,7 +540,9 @@ fn engine_error(operation: &'static str, object: &str, source: BollardError) -> 
     }
 }
 
-/// Lists the plugins as `Type/Name` in Swarm's order, including the overlay driver (moby daemon/cluster/executor/container/executor.go `Describe`). The Engine lists that driver under Skep's name, and only once it has a network.
+/// Lists the plugins as `Type/Name` in Swarm's order, including the overlay driver (moby
+/// daemon/cluster/executor/container/executor.go `Describe`). The Engine lists that driver under Skep's name,
+/// and only once it has a network.
 fn plugins(info: PluginsInfo) -> Vec<String> {
     let kinds = [
         ("Authorization", info.authorization),

@@ -1,4 +1,5 @@
-//! Prepares the two directories that the gateway's container mounts. One holds this agent's binary, and the other holds the socket through which the gateway gets its routes.
+//! Prepares the two directories that the gateway's container mounts. One holds this agent's binary, and the
+//! other holds the socket through which the gateway gets its routes.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -43,7 +44,8 @@ impl GatewayFiles {
         self.shared_dir().join("feed.sock")
     }
 
-    /// Creates the directories and installs this agent's binary, replacing an older one. Uses a hard link, or a copy across file systems.
+    /// Creates the directories and installs this agent's binary, replacing an older one. Uses a hard link, or
+    /// a copy across file systems.
     pub fn prepare(&self) -> Result<(), FileError> {
         let _guard = self.install_lock.lock();
         for (dir, mode) in [

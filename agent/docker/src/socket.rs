@@ -1,4 +1,5 @@
-//! `skep docker-socket`: changes the Docker Engine's configuration, so that Skep can take over `/var/run/docker.sock`.
+//! `skep docker-socket`: changes the Docker Engine's configuration, so that Skep can take over
+//! `/var/run/docker.sock`.
 
 pub mod listen_addresses;
 pub mod live_restore;

@@ -1,5 +1,6 @@
-//! Removes what Docker's own Swarm mode leaves on a host, and what would disturb Skep there: the namespaces of overlay networks, and
-//! the NAT rules of published ports. dockerd often exits before it has removed them, and never removes them outside of Swarm mode.
+//! Removes what Docker's own Swarm mode leaves on a host, and what would disturb Skep there: the namespaces
+//! of overlay networks, and the NAT rules of published ports. dockerd often exits before it has removed them,
+//! and never removes them outside of Swarm mode.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -24,7 +25,8 @@ pub async fn remove_leftovers() -> anyhow::Result<Vec<String>> {
     Ok(removed)
 }
 
-/// The VXLAN device in an overlay's namespace holds UDP 4789 of the host, and Skep's own device cannot come up.
+/// The VXLAN device in an overlay's namespace holds UDP 4789 of the host, and Skep's own device cannot come
+/// up.
 fn remove_overlays() -> anyhow::Result<Vec<String>> {
     let entries = match fs::read_dir(NETNS_DIR) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),

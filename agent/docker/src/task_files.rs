@@ -1,5 +1,6 @@
-//! Writes and removes a task's files on this host. The files for secrets and configs exist only in memory. The task also gets a
-//! directory on disk. `core/secret_files.rs` defines the contents, and `agent/node/src/core/stale_files.rs` decides when to delete the files.
+//! Writes and removes a task's files on this host. The files for secrets and configs exist only in memory.
+//! The task also gets a directory on disk. `core/secret_files.rs` defines the contents, and
+//! `agent/node/src/core/stale_files.rs` decides when to delete the files.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -98,7 +99,9 @@ impl TaskFiles {
     }
 }
 
-/// Mounts a tmpfs that only root can enter; containers see single files. Uses `noswap` where available (Linux 6.4 and later), so that secrets never reach a disk. Does not use `noexec`, because configs are used for scripts.
+/// Mounts a tmpfs that only root can enter; containers see single files. Uses `noswap` where available (Linux
+/// 6.4 and later), so that secrets never reach a disk. Does not use `noexec`, because configs are used for
+/// scripts.
 fn mount_tmpfs(directory: &Path) -> std::io::Result<()> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
     let with = |options: &str| mount(Some("tmpfs"), directory, Some("tmpfs"), flags, Some(options));

@@ -1,4 +1,5 @@
-//! The checks of `skep doctor`: pure functions that turn facts into findings. Each file holds its own limits, texts and remedies.
+//! The checks of `skep doctor`: pure functions that turn facts into findings. Each file holds its own limits,
+//! texts and remedies.
 //!
 //! - [`engine`]: Docker's version and settings.
 //! - [`host`]: kernel, file systems, disks, time, routes, ports in use, the node's certificate.

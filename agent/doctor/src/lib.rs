@@ -1,6 +1,7 @@
-//! `skep doctor`: looks for faults that stop or slow this node, and says how to fix each. Defines the command's options and exit
-//! codes, and the ports that must be open. Sets the delay before progress is shown. `core/` defines the faults, and
-//! `agent/node/src/daemon/findings.rs` adds the faults that the running agent has found. `docs/reference/troubleshooting.md` explains each finding.
+//! `skep doctor`: looks for faults that stop or slow this node, and says how to fix each. Defines the
+//! command's options and exit codes, and the ports that must be open. Sets the delay before progress is
+//! shown. `core/` defines the faults, and `agent/node/src/daemon/findings.rs` adds the faults that the
+//! running agent has found. `docs/reference/troubleshooting.md` explains each finding.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Tests that `docs/reference/troubleshooting.md` explains exactly the findings that the agent, `skep doctor` and the fault rules can report.
+//! Tests that `docs/reference/troubleshooting.md` explains exactly the findings that the agent, `skep doctor`
+//! and the fault rules can report.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,7 +12,8 @@ fn explained(page: &str) -> BTreeSet<String> {
     rows.map(|(name, _)| name.to_string()).collect()
 }
 
-/// Returns the finding names in `source`: the first argument of `Finding::error(...)` or `Finding::warning(...)`, the first column of a row of `Part::advice`, or the value after `id:`.
+/// Returns the finding names in `source`: the first argument of `Finding::error(...)` or
+/// `Finding::warning(...)`, the first column of a row of `Part::advice`, or the value after `id:`.
 fn names(source: &str) -> BTreeSet<String> {
     let source = source.split("#[cfg(test)]").next().unwrap_or_default();
     let is_name = |text: &&str| {

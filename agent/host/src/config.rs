@@ -1,5 +1,6 @@
-//! Reads `/etc/skep/skep.toml`, or the file that `SKEP_CONFIG` names, and rejects unknown keys and wrong values. The keys are the long
-//! options of `skep agent`. A command-line option overrides the environment, and the environment overrides the file.
+//! Reads `/etc/skep/skep.toml`, or the file that `SKEP_CONFIG` names, and rejects unknown keys and wrong
+//! values. The keys are the long options of `skep agent`. A command-line option overrides the environment,
+//! and the environment overrides the file.
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -16,7 +17,8 @@ use crate::options::Options;
 use crate::setting::{Setting, Source};
 
 const DEFAULT_PATH: &str = "/etc/skep/skep.toml";
-/// The commands that use the configuration file: the long-running ones, and `uninstall`, which removes what the agent created.
+/// The commands that use the configuration file: the long-running ones, and `uninstall`, which removes what
+/// the agent created.
 const CONFIGURED_COMMANDS: [&str; 4] = ["agent", "relay", "tunnel", "uninstall"];
 
 /// The validated settings of the configuration file.
@@ -104,7 +106,8 @@ impl ConfigFile {
         })
     }
 
-    /// All settings of an agent that was started with these arguments. Hidden options are included only if they were set.
+    /// All settings of an agent that was started with these arguments. Hidden options are included only if
+    /// they were set.
     pub fn settings(&self, agent: &ArgMatches) -> Vec<Setting> {
         let command = agent_command();
         let is_visible = |argument: &&Arg| {

@@ -1,5 +1,6 @@
-//! `skep docker-socket`: lets plain `docker` commands reach Skep. Skep takes `/var/run/docker.sock`, and the Docker Engine listens
-//! elsewhere. `agent/docker/src/socket/takeover.rs` takes and releases the socket, and `agent/node/src/socket_relay.rs` serves it.
+//! `skep docker-socket`: lets plain `docker` commands reach Skep. Skep takes `/var/run/docker.sock`, and the
+//! Docker Engine listens elsewhere. `agent/docker/src/socket/takeover.rs` takes and releases the socket, and
+//! `agent/node/src/socket_relay.rs` serves it.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,8 @@ pub fn is_taken() -> bool {
     Path::new(DROP_IN).exists()
 }
 
-/// Returns the Docker Engine's socket on this host. `configured` is the path that the agent was started with. It is overridden if Skep owns that socket, because the agent would call itself.
+/// Returns the Docker Engine's socket on this host. `configured` is the path that the agent was started with.
+/// It is overridden if Skep owns that socket, because the agent would call itself.
 pub fn engine_socket(configured: Option<&Path>) -> PathBuf {
     let is_default =
         configured.is_none_or(|path| DEFAULT_SOCKET_PATHS.iter().any(|plain| path == Path::new(plain)));
@@ -30,7 +32,8 @@ pub fn engine_socket(configured: Option<&Path>) -> PathBuf {
     }
 }
 
-/// The sockets for containers that mount Docker's socket. Prefers the relay's socket, which survives restarts of the agent; the agent's own does not.
+/// The sockets for containers that mount Docker's socket. Prefers the relay's socket, which survives restarts
+/// of the agent; the agent's own does not.
 pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
     let skep = if engine == Path::new(ENGINE_SOCKET) {
         Path::new(DEFAULT_SOCKET)

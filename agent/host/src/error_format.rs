@@ -7,7 +7,8 @@ pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     skep_common::chain_without(error, is_wrapper)
 }
 
-/// Whether this is a library's wrapper error, such as "Error in the hyper legacy client". Only its cause is informative.
+/// Whether this is a library's wrapper error, such as "Error in the hyper legacy client". Only its cause is
+/// informative.
 fn is_wrapper(error: &(dyn std::error::Error + 'static)) -> bool {
     error.is::<BollardError>()
         || error.is::<Box<BollardError>>()
@@ -17,7 +18,8 @@ fn is_wrapper(error: &(dyn std::error::Error + 'static)) -> bool {
         || error.is::<Box<instant_acme::Error>>()
 }
 
-/// Redacts passwords in an error message. Older Engines echo the options of a volume that they cannot mount, and a task's error is shown in many places, including the dashboard.
+/// Redacts passwords in an error message. Older Engines echo the options of a volume that they cannot mount,
+/// and a task's error is shown in many places, including the dashboard.
 pub fn redact_passwords(message: &str) -> String {
     let Some((before, options)) = message.split_once(", data: ") else {
         return message.to_string();

@@ -1,6 +1,7 @@
 //! Access to the host that all of the agent's crates need.
 //!
-//! - Settings: [`options`] defines the options of `skep agent`, and [`config`] reads them from the configuration file.
+//! - Settings: [`options`] defines the options of `skep agent`, and [`config`] reads them from the
+//!   configuration file.
 //! - Output: [`logging`] sets up the log, [`terminal`] prints to the terminal, and [`causes`] formats errors.
 //! - [`core`] chooses the node's addresses and parses the kernel's and the firewall's text formats.
 //! - [`io`] reads facts about the host, calls systemd, and sends HTTP requests.

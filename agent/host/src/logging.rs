@@ -1,4 +1,5 @@
-//! Sets up logging for this process from the option `--log`. Passes the log filter on to Skep's child processes.
+//! Sets up logging for this process from the option `--log`. Passes the log filter on to Skep's child
+//! processes.
 
 use std::sync::OnceLock;
 
@@ -54,7 +55,8 @@ pub fn init(log: &LogOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Name and value of the environment variable for the option `--log`. Returns `None` if logging is not initialized.
+/// Name and value of the environment variable for the option `--log`. Returns `None` if logging is not
+/// initialized.
 pub fn env_var() -> Option<(&'static str, &'static str)> {
     FILTER.get().map(|filter| (ENV_VAR, filter.as_str()))
 }

@@ -1,4 +1,5 @@
-//! The options of `skep agent`, with their defaults. `config.rs` reads the same options from the configuration file.
+//! The options of `skep agent`, with their defaults. `config.rs` reads the same options from the
+//! configuration file.
 
 use std::path::PathBuf;
 
@@ -22,7 +23,8 @@ pub struct Options {
     /// Socket of Skep's own Docker API
     #[arg(long, env = "SKEP_SOCKET", default_value = DEFAULT_SOCKET)]
     pub socket: PathBuf,
-    /// Socket of this node's Docker Engine [default: /var/run/docker.sock, or where `skep docker-socket take` moved it]
+    /// Socket of this node's Docker Engine [default: /var/run/docker.sock, or where `skep docker-socket take`
+    /// moved it]
     #[arg(long, env = "SKEP_DOCKER_SOCKET")]
     pub docker_socket: Option<PathBuf>,
     /// Directory where the Docker Engine looks for network drivers
@@ -37,7 +39,8 @@ pub struct Options {
     /// Program that moves floating IPs through a cloud provider's API, e.g. /usr/share/skep/hooks/hetzner
     #[arg(long, value_name = "COMMAND", env = "SKEP_INGRESS_HOOK")]
     pub ingress_hook: Option<PathBuf>,
-    /// The newest feature level that this agent claims to support. Only for tests: a later release defines the next level differently
+    /// The newest feature level that this agent claims to support. Only for tests: a later release defines
+    /// the next level differently
     #[arg(long, env = "SKEP_NEWEST_LEVEL", hide = true, default_value_t = feature_level::LATEST, value_parser = clap::value_parser!(u32).range(1..=i64::from(feature_level::TEST_ONLY)))]
     pub newest_level: u32,
     #[command(flatten)]

@@ -1,6 +1,7 @@
-//! Prints the output of commands without control characters. Names and error texts come from other nodes, images and servers, and an
-//! escape sequence in them could rewrite the screen or fill the clipboard. Unlike `println!`, this module does not panic when the
-//! reader closes the pipe early, as in `skep licences | head`.
+//! Prints the output of commands without control characters. Names and error texts come from other nodes,
+//! images and servers, and an escape sequence in them could rewrite the screen or fill the clipboard. Unlike
+//! `println!`, this module does not panic when the reader closes the pipe early, as in
+//! `skep licences | head`.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write, stderr, stdout};
@@ -61,7 +62,8 @@ impl Write for SanitizedStderr {
     }
 }
 
-/// Escapes control characters, and characters that reverse the direction of text. The escapes are JSON's, so JSON keeps its value.
+/// Escapes control characters, and characters that reverse the direction of text. The escapes are JSON's, so
+/// JSON keeps its value.
 fn sanitize(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {

@@ -1,5 +1,5 @@
-//! Pure functions that turn a Docker Swarm manager's files into Skep's state, and into a migration plan for users. `export` turns a running
-//! stack into a stack file.
+//! Pure functions that turn a Docker Swarm manager's files into Skep's state, and into a migration plan for
+//! users. `export` turns a running stack into a stack file.
 
 pub mod baseline;
 pub mod decrypt;

@@ -1,4 +1,7 @@
-//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `engine/rescue.rs` implements `rescue`. For a single host, `engine/in_place.rs` implements `run`, `engine/undo.rs` implements `undo`, and `engine/progress.rs` implements `status`. `engine/multi_host.rs` does the same for several hosts. The crate `skep-migrate` reads and translates the old swarm.
+//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `engine/rescue.rs`
+//! implements `rescue`. For a single host, `engine/in_place.rs` implements `run`, `engine/undo.rs` implements
+//! `undo`, and `engine/progress.rs` implements `status`. `engine/multi_host.rs` does the same for several
+//! hosts. The crate `skep-migrate` reads and translates the old swarm.
 
 mod common;
 mod downtime;
@@ -77,7 +80,8 @@ pub enum MigrateCommand {
         /// A copy of a manager's /var/lib/docker/swarm
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// The old node whose place this host takes, by name or id [default: the node with this host's name, else none]
+        /// The old node whose place this host takes, by name or id [default: the node with this host's name,
+        /// else none]
         #[arg(long = "as", value_name = "NODE")]
         node: Option<String>,
         #[command(flatten)]
@@ -164,7 +168,8 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Fails if another host coordinates a migration. Only the host with the migration's record knows what is safe to do.
+/// Fails if another host coordinates a migration. Only the host with the migration's record knows what is
+/// safe to do.
 async fn ensure_no_foreign_migration() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() || MigrationRecord::path(&docker_swarm_dir().await).exists() {
         return Ok(());

@@ -1,6 +1,10 @@
-//! Forwards connections to other hosts while a swarm migrates from Docker Swarm to Skep, so that every host serves every port.
+//! Forwards connections to other hosts while a swarm migrates from Docker Swarm to Skep, so that every host
+//! serves every port.
 //!
-//! `skep migrate` calls [`set`] and [`clear`] on each host. They send a request to the agent's task in [`server`], which also runs next to an Engine in Swarm mode. [`forwarder`] applies the rules of `agent/network/src/core/port_forwarding/`, and `test` finds dead hosts. [`redeploy_check`] finds services that were deployed in Docker Swarm again after their migration.
+//! `skep migrate` calls [`set`] and [`clear`] on each host. They send a request to the agent's task in
+//! [`server`], which also runs next to an Engine in Swarm mode. [`forwarder`] applies the rules of
+//! `agent/network/src/core/port_forwarding/`, and `test` finds dead hosts. [`redeploy_check`] finds services
+//! that were deployed in Docker Swarm again after their migration.
 
 pub mod forwarder;
 mod health_check;
@@ -32,7 +36,8 @@ pub fn socket_path(api_socket: &Path) -> PathBuf {
     api_socket.with_file_name("passing.sock")
 }
 
-/// Applies `table` on this host, also after a reboot. `own` is this host's address in the table. Returns warnings for the user.
+/// Applies `table` on this host, also after a reboot. `own` is this host's address in the table. Returns
+/// warnings for the user.
 ///
 /// # Errors
 /// When the table is invalid, the agent does not respond, or the rules cannot be applied.
@@ -51,7 +56,8 @@ pub async fn set(table: &ForwardingTable, own: Ipv4Addr) -> anyhow::Result<Vec<S
     }
 }
 
-/// Stops port forwarding on this host, with or without an agent. Connections that were forwarded through this host end.
+/// Stops port forwarding on this host, with or without an agent. Connections that were forwarded through this
+/// host end.
 ///
 /// # Errors
 /// When the rules or the stored table cannot be removed.

@@ -1,4 +1,5 @@
-//! Tests the migration with data from real Docker swarms. The script `recorded/record.sh` saved that data in `recorded/`.
+//! Tests the migration with data from real Docker swarms. The script `recorded/record.sh` saved that data in
+//! `recorded/`.
 
 mod damage;
 mod first_start;

@@ -1,7 +1,10 @@
-//! Sends alerts about health issues in the swarm to the user's webhook (`skep alert set`). `control/orchestrator/src/health.rs` defines the issues, `alerts/core/tracker.rs` decides when to send an alert, and `alerts/core/message.rs` builds the message.
+//! Sends alerts about health issues in the swarm to the user's webhook (`skep alert set`).
+//! `control/orchestrator/src/health.rs` defines the issues, `alerts/core/tracker.rs` decides when to send an
+//! alert, and `alerts/core/message.rs` builds the message.
 //!
-//! Only the leader sends alerts. It records the sent alerts in the swarm (`alerts/core/webhook.rs`), so the next leader does not
-//! repeat them. An alert is sent twice only if the leader dies after sending it and before recording it.
+//! Only the leader sends alerts. It records the sent alerts in the swarm (`alerts/core/webhook.rs`), so the
+//! next leader does not repeat them. An alert is sent twice only if the leader dies after sending it and
+//! before recording it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

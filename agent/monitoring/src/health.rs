@@ -1,4 +1,5 @@
-//! Collects the facts for the health rules of `control/orchestrator/src/health.rs`, and lists the health issues that this node knows of.
+//! Collects the facts for the health rules of `control/orchestrator/src/health.rs`, and lists the health
+//! issues that this node knows of.
 
 use std::collections::BTreeMap;
 
@@ -64,12 +65,14 @@ fn certificates(inventory: &Inventory) -> BTreeMap<String, Certificate> {
     newest.collect()
 }
 
-/// The health issues that every manager knows of: those that the rules find, and those that the leader has recorded.
+/// The health issues that every manager knows of: those that the rules find, and those that the leader has
+/// recorded.
 pub fn all(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
     [find(state, facts), recorded_issues(state)].concat()
 }
 
-/// Converts the health issues to findings for node `own_id`. Omits its own problems and disks, because the node has newer details on them.
+/// Converts the health issues to findings for node `own_id`. Omits its own problems and disks, because the
+/// node has newer details on them.
 pub fn to_findings(mut faults: Vec<HealthIssue>, own_id: &str) -> Vec<Finding> {
     faults.retain(|fault| !fault.matches("node", own_id) && !fault.matches("disk-full", own_id));
     let findings = faults.into_iter().map(|fault| fault.finding);

@@ -7,8 +7,8 @@
 //! | `/metrics/cadvisor` | the cAdvisor metrics that existing dashboards use: [`core::cadvisor`] |
 //! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::readers`] |
 //!
-//! Nothing is counted while metrics are off. `control/orchestrator/src/metrics.rs` defines the setting. If the port is in use, this file decides
-//! when to try it again.
+//! Nothing is counted while metrics are off. `control/orchestrator/src/metrics.rs` defines the setting. If
+//! the port is in use, this file decides when to try it again.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -39,8 +39,8 @@ fn settings(desired: &DesiredState) -> Option<MetricsAssignment> {
     desired.items.swarm.as_ref()?.metrics.clone()
 }
 
-/// Follows the swarm's setting until the future is dropped. Calls `set_error` with the reason why the listener is down, or with
-/// `None` once it is up or switched off.
+/// Follows the swarm's setting until the future is dropped. Calls `set_error` with the reason why the
+/// listener is down, or with `None` once it is up or switched off.
 pub async fn run(
     host_context: HostContext,
     context: NodeContext,

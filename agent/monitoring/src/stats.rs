@@ -1,5 +1,5 @@
-//! Measures CPU, memory, network, disks and dropped packets of this node and its tasks, but only on request (`GET /skep/measure`).
-//! `control/model/src/stats.rs` explains each figure.
+//! Measures CPU, memory, network, disks and dropped packets of this node and its tasks, but only on request
+//! (`GET /skep/measure`). `control/model/src/stats.rs` explains each figure.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -49,7 +49,8 @@ async fn data_dirs(host_context: &HostContext) -> Vec<PathBuf> {
     dirs
 }
 
-/// Returns the cached value if Docker does not respond, because measurements matter most when the node is in trouble.
+/// Returns the cached value if Docker does not respond, because measurements matter most when the node is in
+/// trouble.
 async fn data_root(host_context: &HostContext) -> Option<PathBuf> {
     let mut cached = host_context.data_root.lock().await;
     if cached
@@ -63,7 +64,8 @@ async fn data_root(host_context: &HostContext) -> Option<PathBuf> {
             }
             Err(_) => {
                 tracing::debug!("Docker takes long to say where its files are");
-                // Otherwise each scrape of a busy node would wait for the timeout, and add to the Engine's load.
+                // Otherwise each scrape of a busy node would wait for the timeout, and add to the Engine's
+                // load.
                 if let Some((queried_at, _)) = &mut *cached {
                     *queried_at = Instant::now();
                 }

@@ -1,4 +1,5 @@
-//! Asks the Engine which of the host's bridges are Docker's, whenever a bridge appears or disappears. `core/bridges.rs` uses the result.
+//! Asks the Engine which of the host's bridges are Docker's, whenever a bridge appears or disappears.
+//! `core/bridges.rs` uses the result.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,12 +1,14 @@
-//! Tests connectivity to other nodes. Tests run when a node joins, and repeat while there is a fault. `core/connectivity.rs` decides
-//! when to test and what counts as a fault. The texts are in `core/connectivity/messages.rs`.
+//! Tests connectivity to other nodes. Tests run when a node joins, and repeat while there is a fault.
+//! `core/connectivity.rs` decides when to test and what counts as a fault. The texts are in
+//! `core/connectivity/messages.rs`.
 //!
 //! - UDP 7946: the liveness probes show whether packets are lost, and in which direction.
-//! - UDP 4789, and the tunnel of encrypted networks: this task sends small and full-size packets along the path of containers' packets, and responds to the tests of other nodes.
+//! - UDP 4789, and the tunnel of encrypted networks: this task sends small and full-size packets along the
+//!   path of containers' packets, and responds to the tests of other nodes.
 //! - TCP 2377: this task opens a connection to each manager and closes it.
 //!
-//! While nothing changes and nothing is broken, the task mostly tests the paths to this node's two neighbours. These are the nodes
-//! directly before and after this node in index order.
+//! While nothing changes and nothing is broken, the task mostly tests the paths to this node's two
+//! neighbours. These are the nodes directly before and after this node in index order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -32,9 +34,11 @@ use crate::io::namespace::Namespace;
 use crate::{DesiredNetworkState, tunnel};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long to collect changes of the swarm before acting. Changes come in bursts, and few of them affect the list of nodes.
+/// How long to collect changes of the swarm before acting. Changes come in bursts, and few of them affect the
+/// list of nodes.
 const DEBOUNCE: Duration = Duration::from_millis(500);
-/// The time limit for the first round of tests. After that, the node reports its results even if some nodes are untested.
+/// The time limit for the first round of tests. After that, the node reports its results even if some nodes
+/// are untested.
 const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(8);
 /// The pause before the sockets are opened again after an error.
 const REOPEN_DELAY: Duration = Duration::from_secs(60);
@@ -49,7 +53,8 @@ pub struct ConnectivityReport {
     pub findings: Vec<Finding>,
     /// The faults in traffic from this node to other nodes.
     pub outbound: BTreeSet<ConnectivityFault>,
-    /// The indexes of the nodes that overlay traffic cannot reach; `None` until the first round of tests is over.
+    /// The indexes of the nodes that overlay traffic cannot reach; `None` until the first round of tests is
+    /// over.
     pub unreachable: Option<BTreeSet<u32>>,
 }
 

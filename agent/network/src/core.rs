@@ -1,5 +1,6 @@
-//! The rules of the node's network. The files in `core/` decide which tasks get connections (`tables.rs`), and define the
-//! firewall (`firewall.rs`), the MTU (`links.rs`), the addresses of containers (`records.rs`) and the WireGuard keys (`tunnel.rs`).
+//! The rules of the node's network. The files in `core/` decide which tasks get connections (`tables.rs`),
+//! and define the firewall (`firewall.rs`), the MTU (`links.rs`), the addresses of containers (`records.rs`)
+//! and the WireGuard keys (`tunnel.rs`).
 //!
 //! All functions are pure: they use no clock, socket or file.
 //!
@@ -25,8 +26,10 @@
 //! - [`tables`]: builds the data plane's tables from assignments, liveness and local endpoints.
 //! - [`flow_summary`]: adds names to the connections that `skep flows` shows.
 //! - [`firewall`]: the text of the node's nftables table.
-//! - [`port_forwarding`]: the rules that forward published ports to other hosts during a migration from Docker Swarm.
-//! - [`rule_loss`]: detects that another program removed the node's table, or rules that accept Skep's packets.
+//! - [`port_forwarding`]: the rules that forward published ports to other hosts during a migration from
+//!   Docker Swarm.
+//! - [`rule_loss`]: detects that another program removed the node's table, or rules that accept Skep's
+//!   packets.
 //! - [`sandbox`]: the nftables rules in a container's own namespace.
 //! - [`sample_rules`]: scripts with every kind of rule, to check that `nft` accepts them.
 //! - [`tool_errors`]: shortens the errors of `nft` and `iptables` to one line.

@@ -16,7 +16,8 @@ type EndpointsReceiver = watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Waits for Docker to set up a new endpoint's routes, which happens after the driver's response. Ends if the endpoint leaves.
+/// Waits for Docker to set up a new endpoint's routes, which happens after the driver's response. Ends if the
+/// endpoint leaves.
 pub async fn add(locals: EndpointsReceiver, endpoint_id: String) {
     let start = Instant::now();
     loop {

@@ -1,8 +1,10 @@
-//! Connects containers to overlay networks at Docker's request. Waits for the node's network, sets the container's MTU, and handles
-//! `docker run -p` (with `io/host_ports.rs`). `core/records.rs` decides whether an address is accepted.
+//! Connects containers to overlay networks at Docker's request. Waits for the node's network, sets the
+//! container's MTU, and handles `docker run -p` (with `io/host_ports.rs`). `core/records.rs` decides whether
+//! an address is accepted.
 //!
-//! The driver speaks libnetwork's remote driver protocol, with local scope. A handler never calls Docker and never waits for a
-//! manager. It changes the driver's records and the node's links. The data plane learns of these changes from [`Driver::locals`].
+//! The driver speaks libnetwork's remote driver protocol, with local scope. A handler never calls Docker and
+//! never waits for a manager. It changes the driver's records and the node's links. The data plane learns of
+//! these changes from [`Driver::locals`].
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -34,10 +36,12 @@ use crate::io::records_file::RecordsFile;
 use crate::io::{sandbox, sysctl};
 use crate::{DesiredNetworkState, default_routes, resolvers, tunnel};
 
-/// How long a call from Docker waits for the data plane. The data plane normally starts from local files just after the driver.
+/// How long a call from Docker waits for the data plane. The data plane normally starts from local files just
+/// after the driver.
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An exited container loses its namespace within this time. If the namespace lasts longer, the container is still running.
+/// An exited container loses its namespace within this time. If the namespace lasts longer, the container is
+/// still running.
 const NAMESPACE_TEARDOWN_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +82,8 @@ pub struct DataPlaneHandle {
 /// A request to apply the current state. If that fails, the response is an error message for the user.
 pub type ApplyRequest = oneshot::Sender<Result<(), String>>;
 
-/// The Docker network driver behind `skep.sock`. All clones share one state, which lives as long as the process.
+/// The Docker network driver behind `skep.sock`. All clones share one state, which lives as long as the
+/// process.
 #[derive(Debug, Clone)]
 pub struct Driver {
     shared: Arc<Shared>,
@@ -101,7 +106,8 @@ struct State {
     records: DriverRecords,
     file: RecordsFile,
     ports: HostPorts,
-    /// The last ports of each container, by sandbox key. Docker moves the ports to another endpoint when the default route changes.
+    /// The last ports of each container, by sandbox key. Docker moves the ports to another endpoint when the
+    /// default route changes.
     previous_ports: BTreeMap<String, Vec<PortRecord>>,
 }
 
@@ -111,7 +117,8 @@ impl State {
         self.file.save(&self.records)
     }
 
-    /// Releases unused ports and saves the records after a removal. A failure is only logged, because [`Driver::prune`] cleans up later.
+    /// Releases unused ports and saves the records after a removal. A failure is only logged, because
+    /// [`Driver::prune`] cleans up later.
     fn save_after_removal(&mut self) {
         self.ports.release_unused(&self.records.endpoints);
         self.previous_ports
@@ -180,7 +187,8 @@ impl Driver {
         self.shared.local_networks.subscribe()
     }
 
-    /// Reserves the recorded ports that are not reserved yet. Returns a message for each port that another process has bound.
+    /// Reserves the recorded ports that are not reserved yet. Returns a message for each port that another
+    /// process has bound.
     pub async fn restore_ports(&self, snapshot: &Snapshot) -> Vec<String> {
         let state = &mut *self.shared.state.lock().await;
         state.ports.restore(&state.records.endpoints, snapshot)
@@ -190,7 +198,8 @@ impl Driver {
         publish(&self.shared.aliases, aliases);
     }
 
-    /// Returns the overlay address of the container that has the alias `client`. Any other address is returned unchanged.
+    /// Returns the overlay address of the container that has the alias `client`. Any other address is
+    /// returned unchanged.
     pub fn resolve_alias(&self, client: IpAddr) -> IpAddr {
         let aliases = self.shared.aliases.borrow();
         let found = aliases.iter().find(|(_, alias)| **alias == client);
@@ -237,7 +246,9 @@ impl Driver {
         self.shared.data_plane.send_replace(plane);
     }
 
-    /// Sets the reason why the data plane cannot start for now. A call that needs the data plane then fails at once with that reason. Waiting would block Docker, which serves no client until it has tried to start its containers.
+    /// Sets the reason why the data plane cannot start for now. A call that needs the data plane then fails
+    /// at once with that reason. Waiting would block Docker, which serves no client until it has tried to
+    /// start its containers.
     pub fn set_startup_error(&self, reason: Option<String>) {
         self.shared.startup_error.send_replace(reason);
     }
@@ -247,7 +258,8 @@ impl Driver {
     /// # Errors
     /// When interfaces cannot be listed.
     pub async fn prune(&self) -> Result<Snapshot, DriverError> {
-        // The interfaces are listed under the lock. Otherwise a concurrent Join could add a veth that is missing from the list.
+        // The interfaces are listed under the lock. Otherwise a concurrent Join could add a veth that is
+        // missing from the list.
         let mut state = self.shared.state.lock().await;
         let snapshot = self.shared.links.snapshot().await?;
         let changed = state
@@ -358,7 +370,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has created on this node.
+    /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has
+    /// created on this node.
     pub async fn external_networks(&self) -> BTreeMap<String, String> {
         self.shared.state.lock().await.records.parts.clone()
     }
@@ -391,7 +404,8 @@ impl Driver {
         Ok(json!({}))
     }
 
-    /// Connects a container to a network. Docker starts the container's process after this call, so the network must work by then.
+    /// Connects a container to a network. Docker starts the container's process after this call, so the
+    /// network must work by then.
     async fn join(&self, request: &driver_protocol::Join) -> Result<Value, DriverError> {
         let plane = self.wait_for_data_plane().await?;
         let plan = self.shared.state.lock().await.records.join(request, RESOLVER)?;
@@ -454,8 +468,8 @@ impl Driver {
             }
         }
         let mtu = network_mtu(mtu, plan.mtu.as_deref());
-        // The MTU is raised to 1280, because the kernel disables IPv6 below that. If the path's MTU is smaller, the outer packets are
-        // fragmented.
+        // The MTU is raised to 1280, because the kernel disables IPv6 below that. If the path's MTU is
+        // smaller, the outer packets are fragmented.
         let mtu = if plan.has_v6 { mtu.max(MIN_MTU_V6) } else { mtu };
         let ifindex = self
             .shared
@@ -483,7 +497,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Sends a container's DNS queries to Docker's resolver again, if the container has left all our networks but keeps running.
+    /// Sends a container's DNS queries to Docker's resolver again, if the container has left all our networks
+    /// but keeps running.
     fn restore_docker_dns(&self, joined: JoinRecord) {
         let driver = self.clone();
         let namespace = PathBuf::from(&joined.sandbox_key);
@@ -527,7 +542,8 @@ impl Driver {
             .get_mut(&request.endpoint_id)
             .ok_or_else(unknown)?;
         let joined = endpoint.joined.as_ref().ok_or_else(unknown)?;
-        // Lets connections to 127.0.0.1 reach the container. The firewall keeps the container from reaching the loopback.
+        // Lets connections to 127.0.0.1 reach the container. The firewall keeps the container from reaching
+        // the loopback.
         sysctl::route_localnet(&joined.host_name, true)?;
         // Docker may repeat the call. The bindings of a running container never change.
         if endpoint.ports.is_empty() {
@@ -587,7 +603,8 @@ impl Driver {
     }
 }
 
-/// Waits until the WireGuard tunnel is up. A container on an encrypted network must not start before its node can encrypt.
+/// Waits until the WireGuard tunnel is up. A container on an encrypted network must not start before its node
+/// can encrypt.
 async fn wait_for_tunnel(plane: &DataPlaneHandle) -> Result<(), DriverError> {
     let mut tunnel = plane.tunnel.clone();
     let settled = tunnel.wait_for(|tunnel| tunnel.up || tunnel.problem.is_some());

@@ -1,4 +1,5 @@
-//! Lets containers with an IPv6 address reach the outside, if the host has an IPv6 default route. The firewall masquerades them.
+//! Lets containers with an IPv6 address reach the outside, if the host has an IPv6 default route. The
+//! firewall masquerades them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -16,8 +17,8 @@ pub struct EgressIpv6 {
 }
 
 impl EgressIpv6 {
-    /// Turns on forwarding and adds missing routes. Changes nothing on a host without such containers. Changes of neighbours and
-    /// sysctls cause no event, so only a `full` check repairs them.
+    /// Turns on forwarding and adds missing routes. Changes nothing on a host without such containers.
+    /// Changes of neighbours and sysctls cause no event, so only a `full` check repairs them.
     pub async fn sync(
         &mut self,
         links: &Links,

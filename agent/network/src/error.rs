@@ -1,4 +1,5 @@
-//! The errors of starting, updating and removing the node's network. Most variants wrap the error of one component.
+//! The errors of starting, updating and removing the node's network. Most variants wrap the error of one
+//! component.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,6 @@
-//! Runs the DNS server for clients outside the swarm, but only while the swarm has zones. Chooses the addresses on which the server listens, and reports unusable addresses in `skep status`. `core/dns_zones.rs` defines the names, and the server is in the crate `dns`.
+//! Runs the DNS server for clients outside the swarm, but only while the swarm has zones. Chooses the
+//! addresses on which the server listens, and reports unusable addresses in `skep status`.
+//! `core/dns_zones.rs` defines the names, and the server is in the crate `dns`.
 
 mod certificates;
 
@@ -48,7 +50,8 @@ impl ZoneServer {
         }
     }
 
-    /// Records that another program removed the rate limit rules, so that the next update installs them again.
+    /// Records that another program removed the rate limit rules, so that the next update installs them
+    /// again.
     pub fn invalidate_rate_limits(&mut self) {
         self.rate_limit_script.clear();
     }
@@ -118,7 +121,8 @@ impl ZoneServer {
         Ok(())
     }
 
-    /// Returns the addresses that the DNS server listens on, and a message for each port that cannot be bound. If no server runs, this function tries to bind the ports as a test.
+    /// Returns the addresses that the DNS server listens on, and a message for each port that cannot be
+    /// bound. If no server runs, this function tries to bind the ports as a test.
     pub fn listeners(&self) -> ZoneServerStatus {
         match &self.server {
             Some(server) => {

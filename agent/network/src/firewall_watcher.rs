@@ -1,8 +1,11 @@
-//! Notices when other programs change the node's firewall: `nft flush ruleset`, `firewall-cmd --reload`, or a restart of Docker
-//! (perhaps with another `firewall-backend`). Restores Skep's iptables rules and the firewalld zone of its interfaces, and turns
-//! `ip_forward` on. `reconciler.rs` restores the nftables table.
+//! Notices when other programs change the node's firewall: `nft flush ruleset`, `firewall-cmd --reload`, or a
+//! restart of Docker (perhaps with another `firewall-backend`). Restores Skep's iptables rules and the
+//! firewalld zone of its interfaces, and turns `ip_forward` on. `reconciler.rs` restores the nftables table.
 //!
-//! The kernel notifies this task when somebody flushes Skep's table or rules. The task also checks regularly, because nothing reports a new chain of dockerd or a change by iptables-legacy. Firewall commands are slow on a busy machine. They run in this separate task, so that they do not delay the network reconciler's handling of dead nodes.
+//! The kernel notifies this task when somebody flushes Skep's table or rules. The task also checks regularly,
+//! because nothing reports a new chain of dockerd or a change by iptables-legacy. Firewall commands are slow
+//! on a busy machine. They run in this separate task, so that they do not delay the network reconciler's
+//! handling of dead nodes.
 
 use std::future::pending;
 use std::io;
@@ -17,7 +20,8 @@ use crate::io::nft_events::NftEvents;
 use crate::io::{firewalld, iptables, nft, sysctl};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The delay before a second check after rules were lost. dockerd may still be restoring its own chains during the first check.
+/// The delay before a second check after rules were lost. dockerd may still be restoring its own chains
+/// during the first check.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// The result of the last firewall check.
@@ -64,7 +68,9 @@ fn log_events_error(error: &io::Error) {
 
 async fn check(status: &watch::Sender<FirewallStatus>) {
     let table = nft::exists().await;
-    // The network reconciler is notified at once, because the remaining checks may be slow. It is notified again at every check while the table is missing, because its attempt to restore the table may have failed.
+    // The network reconciler is notified at once, because the remaining checks may be slow. It is notified
+    // again at every check while the table is missing, because its attempt to restore the table may have
+    // failed.
     let is_gone = matches!(table, Ok(false));
     status.send_if_modified(|status| {
         status.is_table_missing = is_gone;

@@ -1,5 +1,5 @@
-//! Reports this node's connections in batches, for `skep flows`. The eBPF programs report packets only while somebody reads the
-//! batches. `core/flow_summary.rs` adds the names.
+//! Reports this node's connections in batches, for `skep flows`. The eBPF programs report packets only while
+//! somebody reads the batches. `core/flow_summary.rs` adds the names.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +19,16 @@ use crate::{Network, NetworkError};
 const READ_INTERVAL: Duration = Duration::from_millis(100);
 /// One batch for `skep flows` is sent after this many reads of the ring buffer.
 const READS_PER_BATCH: u32 = 5;
-/// How many batches are queued for a slow reader. When the queue is full, the reader misses the oldest batches.
+/// How many batches are queued for a slow reader. When the queue is full, the reader misses the oldest
+/// batches.
 const BATCH_QUEUE_SIZE: usize = 16;
 
 /// Flows of the last half second.
 pub type Batch = Arc<Vec<Flow>>;
 
 impl Network {
-    /// Returns a receiver for batches of this node's connections. Reporting continues for as long as the receiver exists.
+    /// Returns a receiver for batches of this node's connections. Reporting continues for as long as the
+    /// receiver exists.
     ///
     /// # Errors
     /// When the network has stopped, or the kernel refuses the programs that report packets.
@@ -66,7 +68,8 @@ impl Network {
             }
             if sender.receiver_count() == 0 {
                 let mut subscribers = self.flow_subscribers.lock().await;
-                // The count is checked again, because a new reader may have subscribed before the lock was taken.
+                // The count is checked again, because a new reader may have subscribed before the lock was
+                // taken.
                 if sender.receiver_count() == 0 {
                     *subscribers = None;
                     return;
@@ -80,7 +83,8 @@ impl Network {
                 drop(sender.send(Arc::new(flows)));
             }
             if watch.is_over() {
-                // The old watch must be dropped first, because dropping it later would also stop the new watch.
+                // The old watch must be dropped first, because dropping it later would also stop the new
+                // watch.
                 drop(watch);
                 match self.start_flow_watch().await {
                     Ok(next) => watch = next,

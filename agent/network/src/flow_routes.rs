@@ -1,5 +1,5 @@
-//! Announces this node's displaced flows to other nodes, and removes expired flow routes. See `ebpf/programs/src/mesh.rs` for how
-//! packets use the routes.
+//! Announces this node's displaced flows to other nodes, and removes expired flow routes. See
+//! `ebpf/programs/src/mesh.rs` for how packets use the routes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::core::problems::Problem;
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 /// The pause is at least this many times as long as the round, because a round reads all flows.
 const PAUSE_FACTOR: u32 = 4;
-/// A round that follows a change is repeated after this time. The receivers may have applied the change later than this node.
+/// A round that follows a change is repeated after this time. The receivers may have applied the change later
+/// than this node.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs forever. Each update of `routes` triggers a round. `problem` is set while rounds fail.

@@ -1,6 +1,9 @@
-//! Removes finished and idle connections from the flow tables, evicts entries from a full table, and reads the statistics for `skep net flows`. The idle timeouts are in `ebpf/common/src/state.rs`, and the table sizes are in `ebpf/loader/src/core/sizes.rs`.
+//! Removes finished and idle connections from the flow tables, evicts entries from a full table, and reads
+//! the statistics for `skep net flows`. The idle timeouts are in `ebpf/common/src/state.rs`, and the table
+//! sizes are in `ebpf/loader/src/core/sizes.rs`.
 //!
-//! Reading a full table takes tens of milliseconds. The work therefore runs on blocking threads, not in the busy network reconciler.
+//! Reading a full table takes tens of milliseconds. The work therefore runs on blocking threads, not in the
+//! busy network reconciler.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,7 +24,8 @@ const GC_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the collector checks whether the table is full.
 const PRESSURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs forever, removing finished and idle flows and evicting entries from a full table. Sets `warning` while the table is nearly full.
+/// Runs forever, removing finished and idle flows and evicting entries from a full table. Sets `warning`
+/// while the table is nearly full.
 pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
     let mut pressure = FlowPressure::default();
     let is_under_pressure = || {

@@ -1,5 +1,6 @@
-//! Gives running containers an IPv6 address on the ingress network while their service accepts IPv6 clients. Warns about such services
-//! if they listen only on IPv4. `control/orchestrator/src/network/ingress_ipv6.rs` chooses the services and the addresses.
+//! Gives running containers an IPv6 address on the ingress network while their service accepts IPv6 clients.
+//! Warns about such services if they listen only on IPv4. `control/orchestrator/src/network/ingress_ipv6.rs`
+//! chooses the services and the addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -30,7 +31,8 @@ const PAUSE_FACTOR: u32 = 20;
 type SampleTasks = BTreeMap<String, (PathBuf, BTreeSet<Port>)>;
 
 pub struct IngressIpv6 {
-    /// Whether an endpoint has its derived address, by interface index. `None` means that the state is unknown.
+    /// Whether an endpoint has its derived address, by interface index. `None` means that the state is
+    /// unknown.
     configured: BTreeMap<u32, Option<bool>>,
     samples: watch::Sender<SampleTasks>,
     warnings: watch::Receiver<Vec<Problem>>,
@@ -51,8 +53,8 @@ impl IngressIpv6 {
         }
     }
 
-    /// Adds and removes addresses, and returns `locals` with them. The data plane must be updated afterwards, so that no client reaches
-    /// a new task before the task has its address.
+    /// Adds and removes addresses, and returns `locals` with them. The data plane must be updated afterwards,
+    /// so that no client reaches a new task before the task has its address.
     pub async fn sync(
         &mut self,
         items: &Assignments,

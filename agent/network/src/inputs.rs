@@ -17,7 +17,8 @@ use tokio::sync::watch;
 pub struct NetworkConfig {
     /// Folder for files that must survive a reboot.
     pub state_dir: PathBuf,
-    /// The folder for files that a reboot may remove: the namespace of encrypted networks, and the WireGuard control sockets.
+    /// The folder for files that a reboot may remove: the namespace of encrypted networks, and the WireGuard
+    /// control sockets.
     pub run_dir: PathBuf,
     /// This node's directory for pinned eBPF objects, on a bpffs.
     pub pin_dir: PathBuf,
@@ -36,7 +37,8 @@ pub struct NetworkConfig {
     pub memory: u64,
     /// The program that moves floating IPs through a cloud provider's API.
     pub ingress_hook: Option<PathBuf>,
-    /// The node's identity. The DNS server may present the node's certificate to outside clients that use DNS over TLS.
+    /// The node's identity. The DNS server may present the node's certificate to outside clients that use DNS
+    /// over TLS.
     pub identity: watch::Receiver<Identity>,
 }
 

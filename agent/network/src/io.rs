@@ -1,5 +1,6 @@
-//! The I/O of the node's network. The files in `io/` manage interfaces and routes (`links.rs`), run firewall commands
-//! (`nft.rs`, `iptables.rs`, `firewalld.rs`), reserve published ports (`port_guard.rs`), and change kernel settings (`sysctl.rs`).
+//! The I/O of the node's network. The files in `io/` manage interfaces and routes (`links.rs`), run firewall
+//! commands (`nft.rs`, `iptables.rs`, `firewalld.rs`), reserve published ports (`port_guard.rs`), and change
+//! kernel settings (`sysctl.rs`).
 
 pub mod async_fd;
 pub mod connectivity_socket;

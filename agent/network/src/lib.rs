@@ -1,8 +1,9 @@
 //! A node's network: overlays, the routing mesh, floating IPs, encryption, DNS and the firewall.
 //!
-//! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it starts. It calls [`start()`]
-//! once the node is in a swarm. The desired state has four inputs: the node's assignments, the liveness of other nodes, the local
-//! endpoints and the host's interfaces. When one changes, `reconciler.rs` computes the desired state again and applies the difference.
+//! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it
+//! starts. It calls [`start()`] once the node is in a swarm. The desired state has four inputs: the node's
+//! assignments, the liveness of other nodes, the local endpoints and the host's interfaces. When one changes,
+//! `reconciler.rs` computes the desired state again and applies the difference.
 //!
 //! - [`core`] computes the eBPF tables, DNS records and firewall rules, as pure functions.
 //! - [`io`] talks to rtnetlink, nftables, iptables and procfs.
@@ -72,10 +73,12 @@ use io::namespace::Namespace;
 use reconciler::{ReconcilerReports, ReconcilerRequest};
 
 const DNS_PORT: u16 = 53;
-/// The capacity of the network reconciler's request queue. When the queue is full, each sender waits until its own deadline.
+/// The capacity of the network reconciler's request queue. When the queue is full, each sender waits until
+/// its own deadline.
 const REQUEST_QUEUE_SIZE: usize = 64;
 
-/// Serves the Docker network driver on `<plugin_dir>/skep.sock`. The driver loads its saved state from `run_dir`, or else `state_dir`.
+/// Serves the Docker network driver on `<plugin_dir>/skep.sock`. The driver loads its saved state from
+/// `run_dir`, or else `state_dir`.
 ///
 /// # Errors
 /// When the socket or the driver's records cannot be made.
@@ -89,7 +92,8 @@ pub async fn serve_driver(
     Ok(driver)
 }
 
-/// Removes the driver's socket when the agent ends. The Engine finds no driver until the next agent serves it.
+/// Removes the driver's socket when the agent ends. The Engine finds no driver until the next agent serves
+/// it.
 ///
 /// # Errors
 /// When the socket's file cannot be removed.
@@ -122,9 +126,11 @@ pub struct Network {
     reconciler: JoinHandle<()>,
     /// Helper tasks, which end with the network.
     helpers: Mutex<Vec<AbortOnDropHandle<()>>>,
-    /// Each `skep flows` command receives the observed connections through this channel. `None` while no such command runs.
+    /// Each `skep flows` command receives the observed connections through this channel. `None` while no such
+    /// command runs.
     flow_subscribers: Mutex<Option<broadcast::Sender<Arc<Vec<Flow>>>>>,
-    /// Held while a local Docker network is checked for clashes and created, so that no other network is created in between.
+    /// Held while a local Docker network is checked for clashes and created, so that no other network is
+    /// created in between.
     local_network_lock: Mutex<()>,
     /// Set when the node leaves its swarm.
     is_leaving: AtomicBool,
@@ -141,17 +147,20 @@ impl Network {
         self.reports.problems.clone()
     }
 
-    /// The reason why this node's containers cannot reach containers on other nodes; empty if there is no outage.
+    /// The reason why this node's containers cannot reach containers on other nodes; empty if there is no
+    /// outage.
     pub fn outage(&self) -> watch::Receiver<String> {
         self.reports.outage.clone()
     }
 
-    /// Whether each node is alive, by node index. A node counts as dead while it does not answer the probes of several peers.
+    /// Whether each node is alive, by node index. A node counts as dead while it does not answer the probes
+    /// of several peers.
     pub fn alive(&self) -> watch::Receiver<Arc<BTreeMap<u32, bool>>> {
         self.probe.alive.clone()
     }
 
-    /// Whether all other nodes are dead or silent. Silence is checked, too, because an isolated node never marks others as dead.
+    /// Whether all other nodes are dead or silent. Silence is checked, too, because an isolated node never
+    /// marks others as dead.
     pub fn is_isolated(&self) -> bool {
         let (alive, faults) = (
             self.probe.alive.borrow().clone(),
@@ -161,7 +170,8 @@ impl Network {
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
-    /// A probe may arrive from an address other than its sender's known address. Returns these unexpected source addresses.
+    /// A probe may arrive from an address other than its sender's known address. Returns these unexpected
+    /// source addresses.
     pub fn unexpected_sources(&self) -> Vec<IpAddr> {
         let faults = self.probe.troubles.borrow();
         faults.values().filter_map(|trouble| trouble.source).collect()
@@ -177,7 +187,8 @@ impl Network {
         self.provider.clone()
     }
 
-    /// The size in bytes of the largest IP packet that containers on other nodes can send here without fragmentation.
+    /// The size in bytes of the largest IP packet that containers on other nodes can send here without
+    /// fragmentation.
     pub fn mtu(&self) -> watch::Receiver<u32> {
         self.reports.mtu.clone()
     }
@@ -231,7 +242,8 @@ impl Network {
         self.request(ReconcilerRequest::Drops).await?
     }
 
-    /// The addresses on which this node serves the swarm's DNS zones, and an error message for each port that it cannot use.
+    /// The addresses on which this node serves the swarm's DNS zones, and an error message for each port that
+    /// it cannot use.
     ///
     /// # Errors
     /// When the network has stopped.
@@ -267,11 +279,13 @@ impl Network {
         self.driver.clone()
     }
 
-    /// Stops the network, with its probes and DNS. With `remove`, the node leaves its swarm, and all of Skep's objects in the kernel
-    /// and the Engine are removed. Without `remove`, these objects stay and keep forwarding packets.
+    /// Stops the network, with its probes and DNS. With `remove`, the node leaves its swarm, and all of
+    /// Skep's objects in the kernel and the Engine are removed. Without `remove`, these objects stay and keep
+    /// forwarding packets.
     ///
     /// # Errors
-    /// [`NetworkError::Stopped`] on a second call. Otherwise the error lists what could not be removed; everything else is removed.
+    /// [`NetworkError::Stopped`] on a second call. Otherwise the error lists what could not be removed;
+    /// everything else is removed.
     pub async fn stop(&self, remove: bool) -> Result<(), NetworkError> {
         let mut errors = Vec::new();
         if remove {

@@ -1,5 +1,6 @@
-//! Gives the Docker Engine a local network for each swarm network that a container on this node uses. Removes the local network once
-//! the swarm network is gone and no container uses it. The options and the errors for clashes are in `agent/docker/src/engine/networks.rs`.
+//! Gives the Docker Engine a local network for each swarm network that a container on this node uses. Removes
+//! the local network once the swarm network is gone and no container uses it. The options and the errors for
+//! clashes are in `agent/docker/src/engine/networks.rs`.
 //!
 //! Overlays use Skep's driver. *External* networks are those that another driver creates, such as macvlan.
 
@@ -14,10 +15,12 @@ use skep_model::{Assignments, NetworkAssignment};
 use crate::{Network, NetworkError};
 
 impl Network {
-    /// Creates the local Docker network for a swarm network, unless it exists. Returns the Engine's id of the local network.
+    /// Creates the local Docker network for a swarm network, unless it exists. Returns the Engine's id of the
+    /// local network.
     ///
     /// # Errors
-    /// When the Engine is down, or a local network overlaps this one (the error names it). See [`NetworkError::will_pass`].
+    /// When the Engine is down, or a local network overlaps this one (the error names it). See
+    /// [`NetworkError::will_pass`].
     pub async fn ensure_local_network(&self, network: &NetworkAssignment) -> Result<String, NetworkError> {
         let _guard = self.local_network_lock.lock().await;
         if self.is_leaving.load(Ordering::Acquire) {
@@ -32,7 +35,8 @@ impl Network {
             return Ok(engine_id);
         }
         let engine_id = self.find_or_create_local_network(network).await?;
-        // The local network is created first, so that Docker does not choose its subnet for the bridge. Containers can run without the bridge, and the network reconciler reports that it is missing.
+        // The local network is created first, so that Docker does not choose its subnet for the bridge.
+        // Containers can run without the bridge, and the network reconciler reports that it is missing.
         if !network.internal
             && let Err(error) = self.ensure_gwbridge().await
         {
@@ -57,14 +61,15 @@ impl Network {
         let mut has_leftover = false;
         for local in self.engine.local_networks().await? {
             if local.network_id != network.network_id {
-                // A new network can reuse the name and subnet of a removed network at once. The leftover local network of the removed one may then clash with it.
+                // A new network can reuse the name and subnet of a removed network at once. The leftover
+                // local network of the removed one may then clash with it.
                 let removed = !is_assigned(&items, &local.network_id);
                 has_leftover |= removed && !self.engine.remove_network(&local.engine_id, &local.name).await?;
                 continue;
             }
             if !known.contains_key(&local.engine_id) {
-                // The driver has lost this network's options, and Docker will not resend them. So the agent reads them from the Engine
-                // and gives them to the driver.
+                // The driver has lost this network's options, and Docker will not resend them. So the agent
+                // reads them from the Engine and gives them to the driver.
                 self.driver.register_network(&local.create_request).await?;
             }
             return Ok(local.engine_id);
@@ -80,7 +85,8 @@ impl Network {
         }
     }
 
-    /// Removes the local Docker networks that no container uses and that the managers no longer assign to this node.
+    /// Removes the local Docker networks that no container uses and that the managers no longer assign to
+    /// this node.
     ///
     /// # Errors
     /// When the Engine does not respond.
@@ -103,7 +109,8 @@ impl Network {
         Ok(self.remove_unused_external_networks().await?)
     }
 
-    /// Removes the local networks of other drivers (such as macvlan) that are unused and no longer assigned to this node.
+    /// Removes the local networks of other drivers (such as macvlan) that are unused and no longer assigned
+    /// to this node.
     async fn remove_unused_external_networks(&self) -> Result<(), EngineError> {
         let items = self.desired.borrow().items.clone();
         for (engine_id, network_id) in self.driver.external_networks().await {

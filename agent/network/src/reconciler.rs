@@ -1,7 +1,12 @@
-//! Keeps this node's published ports, DNS, firewall and MTU up to date, and retries after errors. Problems in `skep status` such as
-//! "published port ... does not work on this node" come from here. `core/tables.rs` decides which tasks get connections.
+//! Keeps this node's published ports, DNS, firewall and MTU up to date, and retries after errors. Problems in
+//! `skep status` such as "published port ... does not work on this node" come from here. `core/tables.rs`
+//! decides which tasks get connections.
 //!
-//! The network reconciler owns the data plane. It reads the desired state, node liveness, the ended tasks, the driver's endpoints and the node's interfaces. It updates the eBPF maps, the firewall, the port reservations, the DNS table and the probes' peer list. Any change triggers one full update. A failed update is retried at the next tick. Liveness does not wait for an update, because the probes write it to the kernel at once: see [`crate::ingress::io::sink`].
+//! The network reconciler owns the data plane. It reads the desired state, node liveness, the ended tasks,
+//! the driver's endpoints and the node's interfaces. It updates the eBPF maps, the firewall, the port
+//! reservations, the DNS table and the probes' peer list. Any change triggers one full update. A failed
+//! update is retried at the next tick. Liveness does not wait for an update, because the probes write it to
+//! the kernel at once: see [`crate::ingress::io::sink`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -51,12 +56,14 @@ use crate::resolvers::Resolvers;
 use crate::tunnel::State;
 use crate::{DesiredNetworkState, NetworkConfig, NetworkError, external_dns, flow_routes, flows};
 
-/// How often the network is updated even if nothing is known to have changed. These updates retry what has failed, and find unreported
-/// changes.
+/// How often the network is updated even if nothing is known to have changed. These updates retry what has
+/// failed, and find unreported changes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
-/// The minimum delay between an interface change and the next update. Such changes come in bursts, mostly from Skep itself.
+/// The minimum delay between an interface change and the next update. Such changes come in bursts, mostly
+/// from Skep itself.
 const LINK_DEBOUNCE: Duration = Duration::from_millis(100);
-/// After an interface change, the delay is this many times the duration of the last update, because an update is slow on a node with hundreds of containers.
+/// After an interface change, the delay is this many times the duration of the last update, because an update
+/// is slow on a node with hundreds of containers.
 const LINK_DEBOUNCE_FACTOR: u32 = 10;
 
 #[derive(Debug)]
@@ -91,7 +98,8 @@ pub struct Sources {
 pub struct Sinks {
     pub applied: watch::Sender<u64>,
     pub problems: watch::Sender<Vec<Problem>>,
-    /// The reason why this node's containers cannot reach containers on other nodes; empty if there is no outage.
+    /// The reason why this node's containers cannot reach containers on other nodes; empty if there is no
+    /// outage.
     pub outage: watch::Sender<String>,
     pub dns: watch::Sender<Arc<skep_dns::Table>>,
     /// The gateway's input; `None` if no gateway task runs on this node.
@@ -174,7 +182,8 @@ pub struct NetworkReconciler {
 }
 
 impl NetworkReconciler {
-    /// Runs until a stop request arrives or the `Network` is dropped. If the `desired` channel closes, its last state stays in force.
+    /// Runs until a stop request arrives or the `Network` is dropped. If the `desired` channel closes, its
+    /// last state stays in force.
     pub async fn run(mut self) {
         let mut tick = interval(RESYNC_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -184,7 +193,8 @@ impl NetworkReconciler {
         let mut link_due = None;
         let mut link_pause = LINK_DEBOUNCE;
         let mut desired_open = true;
-        // The ingress, firewall and tunnel tasks stop before this task. Each flag says whether one of them still runs.
+        // The ingress, firewall and tunnel tasks stop before this task. Each flag says whether one of them
+        // still runs.
         let mut ingress_open = true;
         let mut firewall_open = true;
         let mut tunnel_open = true;
@@ -249,7 +259,8 @@ impl NetworkReconciler {
         }
     }
 
-    /// Applies the current inputs to the node. Then publishes the problems found and, on success, the applied Raft index.
+    /// Applies the current inputs to the node. Then publishes the problems found and, on success, the applied
+    /// Raft index.
     async fn reconcile(&mut self) -> Result<(), NetworkError> {
         let began = Instant::now();
         let desired = self.sources.desired.borrow_and_update().clone();
@@ -264,14 +275,16 @@ impl NetworkReconciler {
         self.publish_outage(&result);
         publish(&self.sinks.problems, problems.sorted());
         tracing::debug!(index = desired.index, took = ?began.elapsed(), "network pass");
-        // The index is published after the problems. A task that waits for the index therefore also sees the problems of this update.
+        // The index is published after the problems. A task that waits for the index therefore also sees the
+        // problems of this update.
         if result.is_ok() {
             self.sinks.applied.send_replace(desired.index);
         }
         result
     }
 
-    /// Reports an outage if the underlay interface is gone or no update has ever succeeded. Other failures leave the network working.
+    /// Reports an outage if the underlay interface is gone or no update has ever succeeded. Other failures
+    /// leave the network working.
     fn publish_outage(&mut self, result: &Result<(), NetworkError>) {
         let error = match (&self.underlay, result) {
             (Err(error), _) => Some(error),
@@ -405,8 +418,9 @@ impl NetworkReconciler {
         attached
     }
 
-    /// Handles an interface to which the eBPF program could not be attached. For a container's interface, this returns an error,
-    /// because the container must not start. For an uplink, this adds to `problems`. An interface that no longer exists is ignored.
+    /// Handles an interface to which the eBPF program could not be attached. For a container's interface,
+    /// this returns an error, because the container must not start. For an uplink, this adds to `problems`.
+    /// An interface that no longer exists is ignored.
     fn handle_attach_failure(
         &self,
         ifindex: u32,
@@ -428,7 +442,8 @@ impl NetworkReconciler {
         Ok(())
     }
 
-    /// Announces to other nodes which local tasks have ended. This is urgent, because until then they keep sending traffic to these tasks.
+    /// Announces to other nodes which local tasks have ended. This is urgent, because until then they keep
+    /// sending traffic to these tasks.
     fn publish_ended_tasks(&self, desired: &DesiredNetworkState) {
         self.sinks.probe_input.send_if_modified(|watched| {
             let is_new = watched.withdrawn != *desired.ended_tasks;
@@ -456,7 +471,8 @@ impl NetworkReconciler {
         withdrawn
     }
 
-    /// Finds the interface for each floating IP. This must happen before the probes are given the addresses' leases.
+    /// Finds the interface for each floating IP. This must happen before the probes are given the addresses'
+    /// leases.
     fn sync_floating_ip_interfaces(
         &mut self,
         items: &Assignments,
@@ -520,7 +536,8 @@ impl NetworkReconciler {
         Ok(())
     }
 
-    /// Restores the routes, interface settings and attachments that the kernel or another program has removed.
+    /// Restores the routes, interface settings and attachments that the kernel or another program has
+    /// removed.
     async fn repair(
         &mut self,
         snapshot: &Snapshot,
@@ -545,7 +562,8 @@ impl NetworkReconciler {
         }
     }
 
-    /// Gives the local endpoints their aliases on `docker_gwbridge`, and routes the aliases to the data plane.
+    /// Gives the local endpoints their aliases on `docker_gwbridge`, and routes the aliases to the data
+    /// plane.
     async fn sync_gwbridge(
         &mut self,
         bridges: &Bridges,
@@ -629,7 +647,8 @@ impl NetworkReconciler {
         }
     }
 
-    /// Closes the data plane. With `remove`, also removes Skep's kernel objects. Continues after errors and returns them.
+    /// Closes the data plane. With `remove`, also removes Skep's kernel objects. Continues after errors and
+    /// returns them.
     async fn stop(self, remove: bool) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
         self.driver.set_data_plane(None);

@@ -1,5 +1,6 @@
-//! Removes Skep's network when a node leaves its swarm, even if the network never came up. That covers the firewall, interfaces,
-//! floating IPs, WireGuard keys and Docker's local networks. `agent/node/src/daemon/leave.rs` removes containers and stored files.
+//! Removes Skep's network when a node leaves its swarm, even if the network never came up. That covers the
+//! firewall, interfaces, floating IPs, WireGuard keys and Docker's local networks.
+//! `agent/node/src/daemon/leave.rs` removes containers and stored files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,8 @@ pub struct NetworkCleanup {
 }
 
 impl NetworkCleanup {
-    /// Removes everything that is left of the network, without loading or starting anything. Continues after errors and returns them.
+    /// Removes everything that is left of the network, without loading or starting anything. Continues after
+    /// errors and returns them.
     pub async fn remove(&self) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
         errors.extend(
@@ -58,7 +60,8 @@ impl NetworkCleanup {
     }
 }
 
-/// Removes the swarm's local Docker networks, even if in use, so that the next swarm can reuse their names and subnets.
+/// Removes the swarm's local Docker networks, even if in use, so that the next swarm can reuse their names
+/// and subnets.
 ///
 /// # Errors
 /// The last error that occurred. The other networks are still removed.
@@ -80,7 +83,8 @@ pub async fn remove_local_networks(engine: &Engine, driver: &Driver) -> Result<(
     result
 }
 
-/// Removes Skep's firewall tables, rules, anycast routes and node interfaces. Continues after errors and returns them.
+/// Removes Skep's firewall tables, rules, anycast routes and node interfaces. Continues after errors and
+/// returns them.
 pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     let mut errors: Vec<NetworkError> = Vec::new();
     errors.extend(anycast::remove().await.err().map(Into::into));

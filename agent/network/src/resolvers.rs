@@ -1,5 +1,6 @@
-//! Serves DNS at 127.0.0.11 inside each container that is on an overlay network. As in Swarm, queries never leave the container's
-//! loopback, so its own firewall and routes (a VPN with a kill switch) do not affect them.
+//! Serves DNS at 127.0.0.11 inside each container that is on an overlay network. As in Swarm, queries never
+//! leave the container's loopback, so its own firewall and routes (a VPN with a kill switch) do not affect
+//! them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,8 +18,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::core::records::ConnectedEndpoint;
 use crate::io::sandbox::{self, SandboxError};
 
-/// Older Engines create a container's namespace only after their network drivers have responded. The container's process starts tens
-/// of milliseconds later, so the namespace is polled often at first.
+/// Older Engines create a container's namespace only after their network drivers have responded. The
+/// container's process starts tens of milliseconds later, so the namespace is polled often at first.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -71,7 +72,8 @@ impl Resolvers {
         self.shared.statuses.subscribe()
     }
 
-    /// Starts resolvers for new containers, and stops those of containers that are gone. The server must already have `table`.
+    /// Starts resolvers for new containers, and stops those of containers that are gone. The server must
+    /// already have `table`.
     pub fn sync(&mut self, locals: &BTreeMap<String, ConnectedEndpoint>, table: &Table) {
         let mut desired: BTreeMap<u32, &ConnectedEndpoint> = BTreeMap::new();
         for local in locals.values() {
@@ -136,7 +138,8 @@ impl Shared {
         }
     }
 
-    /// Serves queries even before the rules are installed, because after an agent restart the old rules still lead to the sockets.
+    /// Serves queries even before the rules are installed, because after an agent restart the old rules still
+    /// lead to the sockets.
     async fn serve(
         &self,
         number: u32,

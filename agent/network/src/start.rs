@@ -1,5 +1,6 @@
-//! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to date. The start fails if no
-//! interface has the data path address. `agent/node/src/member/network.rs` decides when to try again.
+//! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to
+//! date. The start fails if no interface has the data path address. `agent/node/src/member/network.rs`
+//! decides when to try again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -54,7 +55,8 @@ pub async fn start(
         .by_address(address)
         .ok_or(NetworkError::NoSuchAddress(address))?;
     let mtu = overlay_mtu(underlay.mtu, address);
-    // A failure is not fatal. Small swarms work with the default table sizes, and `skep doctor` reports when the tables fill up.
+    // A failure is not fatal. Small swarms work with the default table sizes, and `skep doctor` reports when
+    // the tables fill up.
     if let Err(error) = sysctl::enlarge_neighbour_tables() {
         tracing::warn!(error = %chain(&error), "cannot enlarge the kernel's neighbour tables");
     }
@@ -183,7 +185,8 @@ pub async fn start(
     })
 }
 
-/// Opens the namespace of encrypted networks. If the namespace is new, the devices of the previous namespace are removed.
+/// Opens the namespace of encrypted networks. If the namespace is new, the devices of the previous namespace
+/// are removed.
 async fn open_namespace(config: &NetworkConfig, driver: &Driver) -> Result<Arc<Namespace>, NetworkError> {
     let namespace = Namespace::open(&config.run_dir.join(NAMESPACE_FILE))?;
     if namespace.is_new {

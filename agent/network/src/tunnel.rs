@@ -1,6 +1,10 @@
-//! Maintains the WireGuard devices of encrypted networks and rotates their keys. The problem "encrypted networks do not work on this node" comes from here. `core/tunnel.rs` decides how long a key is used.
+//! Maintains the WireGuard devices of encrypted networks and rotates their keys. The problem "encrypted
+//! networks do not work on this node" comes from here. `core/tunnel.rs` decides how long a key is used.
 //!
-//! There is one device for each of this node's key pairs. The task reads the desired state and the liveness of other nodes. It creates and watches the devices, gives them keys and peers, and rotates the key pair periodically. Even if this task fails, no packet leaves in clear text, because the devices' namespace has no other way out.
+//! There is one device for each of this node's key pairs. The task reads the desired state and the liveness
+//! of other nodes. It creates and watches the devices, gives them keys and peers, and rotates the key pair
+//! periodically. Even if this task fails, no packet leaves in clear text, because the devices' namespace has
+//! no other way out.
 
 mod devices;
 
@@ -24,12 +28,14 @@ use crate::DesiredNetworkState;
 use crate::core::tunnel::{self, Keys, TunnelKeyPair};
 use crate::io::key_file::KeyFile;
 
-/// How often the WireGuard devices are checked. `POLL_INTERVAL` is the normal interval, and `FAST_POLL_INTERVAL` applies while sessions are being set up.
+/// How often the WireGuard devices are checked. `POLL_INTERVAL` is the normal interval, and
+/// `FAST_POLL_INTERVAL` applies while sessions are being set up.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// For this long after a change, devices are checked every `FAST_POLL_INTERVAL`.
 const FAST_POLL_DURATION: Duration = Duration::from_secs(10);
-/// The pause between updates while there is nothing to encrypt. Updates continue, because the keys must still be rotated.
+/// The pause between updates while there is nothing to encrypt. Updates continue, because the keys must still
+/// be rotated.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The tunnel's state, as other tasks read it.
@@ -124,7 +130,8 @@ impl Tunnel {
         Ok((setup.keys.load()?, Devices::open(&setup.context)?))
     }
 
-    /// Saves new keys before they are announced. If the write fails, the node keeps using the previously saved keys.
+    /// Saves new keys before they are announced. If the write fails, the node keeps using the previously
+    /// saved keys.
     fn save(&mut self) -> Result<(), TunnelError> {
         if self.saved.as_ref() == Some(&self.keys) {
             return Ok(());
@@ -165,7 +172,8 @@ impl Tunnel {
                     tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 }
                 state.problem = Some(problem_message(&error));
-                // Keep the peers' previous tunnel addresses, so that packets wait for the device and take no other path.
+                // Keep the peers' previous tunnel addresses, so that packets wait for the device and take no
+                // other path.
                 state.addresses = before.addresses;
             }
         }
@@ -173,7 +181,8 @@ impl Tunnel {
         pause
     }
 
-    /// Updates the devices, and returns the public keys of the peers that have a session. Returns `None` if nothing needs encryption.
+    /// Updates the devices, and returns the public keys of the peers that have a session. Returns `None` if
+    /// nothing needs encryption.
     async fn sync_devices(&mut self, items: &Assignments) -> Result<Option<BTreeSet<Bytes>>, TunnelError> {
         if self.keys.is_expired(now_s()) && self.keys.start_rotation(&PrivateKey::generate(), now_s()) {
             tracing::info!("the node's WireGuard keys are replaced");
@@ -235,7 +244,9 @@ impl Tunnel {
                 .set_up_wireguard(&device_name(pair.slot), address, mtu)
                 .await?;
         }
-        // WireGuard changes a peer's endpoint by itself when packets arrive. So the desired configuration is compared with the last applied one, not with the device's actual state. The actual state is used only if the device has an unexpected private key.
+        // WireGuard changes a peer's endpoint by itself when packets arrive. So the desired configuration is
+        // compared with the last applied one, not with the device's actual state. The actual state is used
+        // only if the device has an unexpected private key.
         let is_same = status.device.private_key == desired.private_key;
         let from = applied
             .map(|(applied, _)| applied)

@@ -1,7 +1,9 @@
-//! `skep agent`: starts and stops the agent's parts in order, and reports readiness and status to systemd. Refuses to start if the
-//! kernel is unsuitable, or if Docker is missing. Also decides who may use the API socket.
+//! `skep agent`: starts and stops the agent's parts in order, and reports readiness and status to systemd.
+//! Refuses to start if the kernel is unsuitable, or if Docker is missing. Also decides who may use the API
+//! socket.
 //!
-//! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports `skep migrate` (`agent/migrate/src/port_forwarding.rs`).
+//! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports
+//! `skep migrate` (`agent/migrate/src/port_forwarding.rs`).
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
@@ -156,7 +158,8 @@ fn report_migration_only_status(problem: Option<&str>) {
     )]);
 }
 
-/// Watches the Engine's files. A request to its socket would start an Engine that somebody has stopped on purpose.
+/// Watches the Engine's files. A request to its socket would start an Engine that somebody has stopped on
+/// purpose.
 async fn wait_for_swarm_mode_exit(data_root: &Path) {
     let state = data_root.join("swarm/docker-state.json");
     // An Engine that is still joining has no such file yet.
@@ -236,7 +239,8 @@ fn notify(state: &[NotifyState]) {
     }
 }
 
-/// Fails if the agent cannot work on this host. A stopped Engine is not an error, because it may start after the agent.
+/// Fails if the agent cannot work on this host. A stopped Engine is not an error, because it may start after
+/// the agent.
 fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
     skep_ebpf_loader::check_programs()?;
     if let Err(findings) = skep_ebpf_loader::check_kernel() {
@@ -255,7 +259,8 @@ fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Resolves only if the Engine is in Swarm mode, and returns its data root. The agent must report readiness without waiting for this, because systemd starts the Engine after the agent.
+/// Resolves only if the Engine is in Swarm mode, and returns its data root. The agent must report readiness
+/// without waiting for this, because systemd starts the Engine after the agent.
 async fn detect_swarm_mode(socket: &Path) -> PathBuf {
     let engine = Engine::new(socket.to_path_buf());
     loop {
@@ -276,7 +281,8 @@ fn create_private_dir(path: &Path) -> anyhow::Result<()> {
     made.with_context(|| format!("make the state directory {}", path.display()))
 }
 
-/// Binds the API socket with mode 0660 and group docker, if that exists. Anyone who may use the Engine may use Skep.
+/// Binds the API socket with mode 0660 and group docker, if that exists. Anyone who may use the Engine may
+/// use Skep.
 fn listen(path: &Path) -> anyhow::Result<UnixListener> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("make {}", parent.display()))?;
@@ -294,7 +300,8 @@ fn listen(path: &Path) -> anyhow::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Binds a socket with mode 0600, replacing any stale one. It is never accessible to other users, even briefly.
+/// Binds a socket with mode 0600, replacing any stale one. It is never accessible to other users, even
+/// briefly.
 fn bind(path: &Path) -> anyhow::Result<UnixListener> {
     default_if_not_found(std::fs::remove_file(path))
         .with_context(|| format!("remove the old socket {}", path.display()))?;

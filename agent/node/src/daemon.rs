@@ -1,6 +1,7 @@
-//! Holds this node's swarm membership, and the steps that `docker swarm init`, `join`, `leave` and `unlock` share. Each command has a
-//! file in `daemon/`. The Docker API calls these commands through `daemon/api.rs`. This file sets how long `init` and `join` wait for
-//! the node to be ready. It also sets how long requests wait for a starting manager.
+//! Holds this node's swarm membership, and the steps that `docker swarm init`, `join`, `leave` and `unlock`
+//! share. Each command has a file in `daemon/`. The Docker API calls these commands through `daemon/api.rs`.
+//! This file sets how long `init` and `join` wait for the node to be ready. It also sets how long requests
+//! wait for a starting manager.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,10 +40,12 @@ pub use address_change::watch as watch_address;
 pub use restart::resume;
 pub use uninstall::{save_for_purge, uninstall};
 
-/// How long `swarm init` and `swarm join` wait for the first assignments, so that the node is Ready when they return.
+/// How long `swarm init` and `swarm join` wait for the first assignments, so that the node is Ready when they
+/// return.
 const FIRST_ASSIGNMENTS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long after the agent's start requests wait for this node's manager. Later requests fail at once, with the reason.
+/// How long after the agent's start requests wait for this node's manager. Later requests fail at once, with
+/// the reason.
 const MANAGER_START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// This node's membership state.
@@ -112,7 +115,8 @@ impl Daemon {
         view
     }
 
-    /// Starts a membership and waits for its first assignments. A timeout is not an error: the session keeps retrying.
+    /// Starts a membership and waits for its first assignments. A timeout is not an error: the session keeps
+    /// retrying.
     async fn start_member_and_wait(&self, start: StartParams, mut slot: MemberGuard) {
         let view = self.start_member(start, &mut slot);
         drop(slot);
@@ -181,7 +185,8 @@ impl Daemon {
     }
 }
 
-/// Lists the managers' node ids and addresses: from the Raft state if this node has it, else from the assignments.
+/// Lists the managers' node ids and addresses: from the Raft state if this node has it, else from the
+/// assignments.
 fn managers(view: &View) -> Vec<(String, String)> {
     if let Some(manager) = view.manager() {
         let state = manager.state().borrow().clone();

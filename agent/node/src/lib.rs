@@ -1,4 +1,5 @@
-//! The node agent. It joins a swarm, receives its assignments from the leader, runs them as containers, and starts the other crates.
+//! The node agent. It joins a swarm, receives its assignments from the leader, runs them as containers, and
+//! starts the other crates.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -11,7 +12,8 @@
 //! | [`socket_relay`] | serves `/var/run/docker.sock`, also while the agent is down |
 //! | [`core`], [`io`] | pure decisions; the node's own files |
 //!
-//! A task that finds a problem calls [`common::View::set_problem`], and the session reports the problem to the leader.
+//! A task that finds a problem calls [`common::View::set_problem`], and the session reports the problem to
+//! the leader.
 
 pub mod agent;
 pub mod core;

@@ -1,5 +1,6 @@
-//! Sends the logs of this node's containers to managers for `docker service logs`. Limits how many logs are sent at a time, and
-//! refuses further requests. `control/api/src/logs/collector.rs` merges the logs of several tasks.
+//! Sends the logs of this node's containers to managers for `docker service logs`. Limits how many logs are
+//! sent at a time, and refuses further requests. `control/api/src/logs/collector.rs` merges the logs of
+//! several tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;

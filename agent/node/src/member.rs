@@ -1,5 +1,5 @@
-//! Starts and stops everything that runs while this node is in a swarm. Each part is an async task. The tasks communicate through the
-//! channels of [`View`], which documents who writes to each channel.
+//! Starts and stops everything that runs while this node is in a swarm. Each part is an async task. The tasks
+//! communicate through the channels of [`View`], which documents who writes to each channel.
 
 use std::sync::Arc;
 
@@ -204,7 +204,8 @@ impl Member {
         self
     }
 
-    /// Stops everything except the containers. With `remove`, also removes kernel objects and local networks; otherwise they keep forwarding. Continues after errors, and returns them as text.
+    /// Stops everything except the containers. With `remove`, also removes kernel objects and local networks;
+    /// otherwise they keep forwarding. Continues after errors, and returns them as text.
     pub async fn stop(self, remove: bool) -> Vec<String> {
         let quiesced = self.quiesce().await;
         let mut errors = Vec::new();
@@ -219,7 +220,8 @@ impl Member {
             running.stop().await;
         }
         if remove {
-            // The state directory is emptied next. An assignment cache that is written after that would block the next init or join.
+            // The state directory is emptied next. An assignment cache that is written after that would block
+            // the next init or join.
             quiesced.view.writes.close();
             quiesced.view.writes.wait().await;
         }

@@ -1,12 +1,14 @@
-//! Runs this node's tasks as containers. Sets how often containers are listed and how many start at a time. Also decides when to retry
-//! a failed step, and when to show its error. `core/plan.rs` chooses each task's next step, and `reconciler/worker.rs` runs the step.
+//! Runs this node's tasks as containers. Sets how often containers are listed and how many start at a time.
+//! Also decides when to retry a failed step, and when to show its error. `core/plan.rs` chooses each task's
+//! next step, and `reconciler/worker.rs` runs the step.
 //!
-//! The loop reads `watch<Desired>`, the network and Docker's events, and writes `watch<Statuses>`. It owns the observed state. Slow
-//! Engine calls run concurrently, at most one per task, and send back a result. An event or a result only triggers a new inspection of
-//! its container. The exception is a container's exit, which is taken from the event itself.
+//! The loop reads `watch<Desired>`, the network and Docker's events, and writes `watch<Statuses>`. It owns
+//! the observed state. Slow Engine calls run concurrently, at most one per task, and send back a result. An
+//! event or a result only triggers a new inspection of its container. The exception is a container's exit,
+//! which is taken from the event itself.
 //!
-//! If a call about one container fails or hangs, only that container's task is affected. The Engine counts as lost only when its
-//! container list or its event stream fails.
+//! If a call about one container fails or hangs, only that container's task is affected. The Engine counts as
+//! lost only when its container list or its event stream fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,7 +57,8 @@ const RELIST_INTERVAL: Duration = Duration::from_secs(10);
 /// If the Engine is down for longer, it is not just restarting, and the node gets no new tasks.
 const ENGINE_RESTART_GRACE: Duration = Duration::from_secs(15);
 
-/// A create or start that takes longer no longer counts towards [`parallel_starts`]. It may hang because its volume's server is down.
+/// A create or start that takes longer no longer counts towards [`parallel_starts`]. It may hang because its
+/// volume's server is down.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the shutdown waits for Engine calls that are in flight.
@@ -91,7 +94,8 @@ struct Reconciler {
     needs_network_cleanup: bool,
 }
 
-/// How many containers are created or started at a time. Each keeps about one core busy, and a large service must not stall the machine.
+/// How many containers are created or started at a time. Each keeps about one core busy, and a large service
+/// must not stall the machine.
 fn parallel_starts() -> usize {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     cores.max(2) * 2
@@ -372,7 +376,9 @@ impl Reconciler {
         Ok(())
     }
 
-    /// The Engine reports a container's exit before it tears down the container's network, and does not respond to inspections meanwhile. So the exit is taken from the event itself, unless the result of an earlier inspection could still overwrite it.
+    /// The Engine reports a container's exit before it tears down the container's network, and does not
+    /// respond to inspections meanwhile. So the exit is taken from the event itself, unless the result of an
+    /// earlier inspection could still overwrite it.
     fn handle_event(&mut self, event: ContainerEvent) {
         let id = event.container_id;
         let exit_code = event.exit_code.filter(|_| event.action == "die");
@@ -385,7 +391,8 @@ impl Reconciler {
         self.inspections.inspect_changed(id, event.task_id);
     }
 
-    /// After a failed inspection, the containers are listed before the task proceeds. Otherwise a job that has already run and exited could still count as created, and be started again.
+    /// After a failed inspection, the containers are listed before the task proceeds. Otherwise a job that
+    /// has already run and exited could still count as created, and be started again.
     async fn handle_inspections(&mut self, results: Vec<Inspection>) -> Result<(), EngineError> {
         let needs_list = results
             .iter()
@@ -399,7 +406,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// A container that cannot be inspected never counts as gone, because a second container would then start on its volumes.
+    /// A container that cannot be inspected never counts as gone, because a second container would then start
+    /// on its volumes.
     fn handle_inspection(&mut self, inspected: Inspection) {
         let containers = &mut self.observed.containers;
         match inspected.result {
@@ -418,7 +426,8 @@ impl Reconciler {
         }
     }
 
-    /// Removes a task's files. While its exited container is kept, the files that it mounts from disk stay. Files that cannot be removed now are found again at the next full listing.
+    /// Removes a task's files. While its exited container is kept, the files that it mounts from disk stay.
+    /// Files that cannot be removed now are found again at the next full listing.
     fn remove_files(&self, task_id: String) {
         let files = self.worker.files.clone();
         let is_kept = self.observed.containers.values().any(|c| c.task_id == task_id);

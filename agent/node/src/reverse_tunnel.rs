@@ -1,5 +1,6 @@
-//! Handles a manager's request for a container on this node, such as a remote `docker exec`. Connects to that manager, and hands the
-//! connection to this node's API. `control/api/src/remote/inbound.rs` limits what the manager may ask for.
+//! Handles a manager's request for a container on this node, such as a remote `docker exec`. Connects to that
+//! manager, and hands the connection to this node's API. `control/api/src/remote/inbound.rs` limits what the
+//! manager may ask for.
 
 use skep_api::InboundTunnel;
 use skep_host::error_format::chain;

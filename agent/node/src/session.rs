@@ -1,4 +1,6 @@
-//! The node's connection to a manager. Receives assignments, and sends the node's status (`core/condition.rs`) and the states of its tasks (`core/reports.rs`). Sets how soon a report is sent again.
+//! The node's connection to a manager. Receives assignments, and sends the node's status
+//! (`core/condition.rs`) and the states of its tasks (`core/reports.rs`). Sets how soon a report is sent
+//! again.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,7 +25,8 @@ mod tests;
 
 /// A report is sent again if the assignments do not reflect it after this time.
 const RESEND_INTERVAL: Duration = Duration::from_secs(5);
-/// A client that accepts no message for this long is replaced, so that neither side waits for the other forever.
+/// A client that accepts no message for this long is replaced, so that neither side waits for the other
+/// forever.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a new client is started.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
@@ -89,7 +92,8 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
 }
 
 impl Session {
-    /// Returns why the client must be replaced: it has ended, it hangs, or its assignments cannot be applied to the current ones.
+    /// Returns why the client must be replaced: it has ended, it hangs, or its assignments cannot be applied
+    /// to the current ones.
     async fn serve(&mut self, mut client: SessionHandle) -> String {
         let mut condition = self.view.condition.subscribe();
         let mut description = self.view.description.subscribe();
@@ -214,7 +218,8 @@ impl Session {
         send(client, NodeMessage::Report(reports)).await
     }
 
-    /// Reports the index of the assignments that this node's tables have applied. The managers release a stopping task only after that.
+    /// Reports the index of the assignments that this node's tables have applied. The managers release a
+    /// stopping task only after that.
     async fn acknowledge(&mut self, client: &SessionHandle) -> Result<(), String> {
         let applied = *self.view.applied.borrow();
         if !self.connected || applied <= self.acknowledged {

@@ -1,9 +1,10 @@
-//! `skep shutdown`: runs when the host shuts down or reboots. Other nodes stop using this node's tasks, then Docker stops each
-//! container with its own stop signal and grace period. This file sets
-//! how long the node waits for the other nodes.
+//! `skep shutdown`: runs when the host shuts down or reboots. Other nodes stop using this node's tasks, then
+//! Docker stops each container with its own stop signal and grace period. This file sets how long the node
+//! waits for the other nodes.
 //!
-//! With `live-restore`, containers keep running when Docker stops. Without this command, systemd would end the containers only after
-//! the network is gone. systemd would also ignore their configured stop signals, and would wait 90 s for containers that do not react.
+//! With `live-restore`, containers keep running when Docker stops. Without this command, systemd would end
+//! the containers only after the network is gone. systemd would also ignore their configured stop signals,
+//! and would wait 90 s for containers that do not react.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +20,8 @@ use skep_host::docker_socket::engine_socket;
 use skep_host::io::systemd;
 use skep_host::say_error;
 
-/// The wait until no node sends new connections to this node's tasks. Other nodes learn of the shutdown from the next probe.
+/// The wait until no node sends new connections to this node's tasks. Other nodes learn of the shutdown from
+/// the next probe.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 /// A copy of Docker's settings without `live-restore`. It is in memory, so a reboot removes it.
 const TEMP_SETTINGS: &str = "/run/skep/daemon.json";

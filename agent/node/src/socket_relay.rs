@@ -1,9 +1,9 @@
-//! `skep relay`: passes connections of `/var/run/docker.sock` on to the agent. Decides how long requests wait while the agent
-//! restarts. If the agent stays down, requests go to the Docker Engine instead. Requests about the swarm then get the error "Skep is
-//! not running on this node".
+//! `skep relay`: passes connections of `/var/run/docker.sock` on to the agent. Decides how long requests wait
+//! while the agent restarts. If the agent stays down, requests go to the Docker Engine instead. Requests
+//! about the swarm then get the error "Skep is not running on this node".
 //!
-//! The relay is a separate process, and systemd holds its socket. An upgrade of the agent or of Docker therefore does not close the
-//! socket, and containers that have mounted it can keep using it.
+//! The relay is a separate process, and systemd holds its socket. An upgrade of the agent or of Docker
+//! therefore does not close the socket, and containers that have mounted it can keep using it.
 
 use std::convert::Infallible;
 use std::io::{self, stdin};
@@ -58,7 +58,8 @@ pub async fn run(agent: PathBuf, engine: PathBuf) -> anyhow::Result<()> {
     match relay.serve(listener).await {}
 }
 
-/// The agent's second socket, which is only for the relay. Only root may connect. Each connection starts with the client's uid (4 bytes, big-endian), so that no client can impersonate another user.
+/// The agent's second socket, which is only for the relay. Only root may connect. Each connection starts with
+/// the client's uid (4 bytes, big-endian), so that no client can impersonate another user.
 pub fn relay_socket(agent: &Path) -> PathBuf {
     agent.with_file_name("relay.sock")
 }
@@ -163,7 +164,8 @@ impl Relay {
     }
 }
 
-/// Reads the headers of the first request, plus any bytes that arrived after them. Returns `None` if the client closes first.
+/// Reads the headers of the first request, plus any bytes that arrived after them. Returns `None` if the
+/// client closes first.
 async fn read_head(client: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     while !bytes.windows(4).any(|four| four == b"\r\n\r\n") {
@@ -184,7 +186,8 @@ fn request_target(request: &[u8]) -> &str {
     line.split(' ').nth(1).unwrap_or_default()
 }
 
-/// Whether the request creates an overlay network, which the Engine alone cannot do. Reads the request's body.
+/// Whether the request creates an overlay network, which the Engine alone cannot do. Reads the request's
+/// body.
 async fn creates_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::Result<bool> {
     if !request_target(request).ends_with("/networks/create") {
         return Ok(false);
@@ -207,7 +210,8 @@ async fn creates_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::
     Ok(request.windows(9).any(|nine| nine == b"\"overlay\""))
 }
 
-/// Adds `Connection: close`, because the next request may be for Skep again and must use a new connection. An upgraded connection (attach, exec, build) has no next request.
+/// Adds `Connection: close`, because the next request may be for Skep again and must use a new connection. An
+/// upgraded connection (attach, exec, build) has no next request.
 fn add_connection_close(request: &mut Vec<u8>) {
     let text = request.to_ascii_lowercase();
     let end_of_line = text.windows(2).position(|two| two == b"\r\n");

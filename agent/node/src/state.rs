@@ -1,5 +1,5 @@
-//! The state that the parts of the agent share. [`Common`] always exists. [`View`] holds the channels that are used while the node is
-//! in a swarm. This file starts no tasks.
+//! The state that the parts of the agent share. [`Common`] always exists. [`View`] holds the channels that
+//! are used while the node is in a swarm. This file starts no tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -44,7 +44,8 @@ pub struct Common {
     /// The files that the gateway's container mounts.
     pub gateway: GatewayFiles,
     pub driver: Driver,
-    /// False only in the simulation, whose hosts have no kernel of their own. Their containers get no networks.
+    /// False only in the simulation, whose hosts have no kernel of their own. Their containers get no
+    /// networks.
     pub has_data_plane: bool,
     /// The program that moves floating IPs through a cloud provider's API.
     pub ingress_hook: Option<PathBuf>,
@@ -60,7 +61,8 @@ pub struct Common {
 }
 
 impl Common {
-    /// The directory that holds the network namespace of encrypted networks, and the sockets of their devices.
+    /// The directory that holds the network namespace of encrypted networks, and the sockets of their
+    /// devices.
     pub(crate) fn run_dir(&self) -> PathBuf {
         self.socket.parent().map(PathBuf::from).unwrap_or_default()
     }
@@ -91,8 +93,8 @@ impl Common {
     }
 }
 
-/// The channels of one membership. Each task of the membership has a clone. Any task may read a channel; the comments name the
-/// tasks that write.
+/// The channels of one membership. Each task of the membership has a clone. Any task may read a channel; the
+/// comments name the tasks that write.
 ///
 /// A channel stays open while a clone exists. Outside of the membership's tasks, wait with [`View::until`].
 #[derive(Clone)]
@@ -125,20 +127,23 @@ pub struct View {
     pub session_status: watch::Sender<SessionStatus>,
     /// Written by the reconciler.
     pub statuses: watch::Sender<Statuses>,
-    /// The Docker Engine's description of this node. The reconciler writes it whenever it finds the Engine, and
-    /// `member/description.rs` writes it too.
+    /// The Docker Engine's description of this node. The reconciler writes it whenever it finds the Engine,
+    /// and `member/description.rs` writes it too.
     pub description: watch::Sender<Option<NodeDescription>>,
     /// The running network. Written once, by `member/network.rs`.
     pub network: watch::Sender<Option<Arc<Network>>>,
-    /// Raft index of the assignments that the network has applied, or 0 if none yet. Written by `member/network.rs`.
+    /// Raft index of the assignments that the network has applied, or 0 if none yet. Written by
+    /// `member/network.rs`.
     pub applied: watch::Sender<u64>,
     /// The node's facts and problems. Every task writes its own, with [`View::note`].
     pub condition: watch::Sender<Condition>,
-    /// Requests to open a reverse tunnel to a manager, which relays a volume move or replication. Written by the session. If the queue is full, the oldest request is dropped, and the source connects again.
+    /// Requests to open a reverse tunnel to a manager, which relays a volume move or replication. Written by
+    /// the session. If the queue is full, the oldest request is dropped, and the source connects again.
     pub relays: broadcast::Sender<TunnelRequest>,
     /// Cancelled when the membership ends.
     pub shutdown: CancellationToken,
-    /// Counts writes to the state directory. A node that leaves waits for them before it empties the directory.
+    /// Counts writes to the state directory. A node that leaves waits for them before it empties the
+    /// directory.
     pub writes: TaskTracker,
 }
 
@@ -247,7 +252,8 @@ impl View {
         self.condition.borrow().problem(component).cloned()
     }
 
-    /// Gives the session and this node's manager one more `host:port` to try. It stays until the managers send their own list.
+    /// Gives the session and this node's manager one more `host:port` to try. It stays until the managers
+    /// send their own list.
     pub fn add_manager(&self, address: &str) {
         if let Some(manager) = self.manager() {
             manager.add_peer_hint(address);

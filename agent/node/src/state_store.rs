@@ -1,8 +1,9 @@
-//! Handles a state directory that is full, read-only or unresponsive. The node keeps working, gets no new tasks, and shows
-//! `storage error` in `skep status`. Sets the timeout for a slow disk. `agent/host/src/core/disk_space.rs` decides when a disk counts as full.
+//! Handles a state directory that is full, read-only or unresponsive. The node keeps working, gets no new
+//! tasks, and shows `storage error` in `skep status`. Sets the timeout for a slow disk.
+//! `agent/host/src/core/disk_space.rs` decides when a disk counts as full.
 //!
-//! The assignments are written to disk whenever they change. If the write fails, the node still follows its managers, because the
-//! containers that run now matter more than the node's state after its next restart.
+//! The assignments are written to disk whenever they change. If the write fails, the node still follows its
+//! managers, because the containers that run now matter more than the node's state after its next restart.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -47,7 +48,8 @@ impl Storage {
         }
     }
 
-    /// Call this before acting on the assignments, so that a crash loses nothing that could have been written.
+    /// Call this before acting on the assignments, so that a crash loses nothing that could have been
+    /// written.
     pub async fn store(&mut self, desired: &DesiredState) {
         self.unwritten = Some(desired.clone());
         self.check().await;
@@ -99,7 +101,8 @@ fn describe_dir(state_dir: &Path) -> String {
     format!("the state directory {}", state_dir.display())
 }
 
-/// Writes the assignments and checks the disk space. Blocks. If the disk is full, that is reported instead of the failed write.
+/// Writes the assignments and checks the disk space. Blocks. If the disk is full, that is reported instead of
+/// the failed write.
 fn write(state_dir: &Path, desired: Option<DesiredState>, was_low: bool) -> WriteOutcome {
     let cache = AssignmentCache::new(state_dir);
     let failed = desired.as_ref().and_then(|desired| cache.store(desired).err());

@@ -1,4 +1,5 @@
-//! The pure logic: paths, messages, the sender's model of the target, and the changes that make the target equal to the source.
+//! The pure logic: paths, messages, the sender's model of the target, and the changes that make the target
+//! equal to the source.
 
 pub mod blocks;
 pub mod checksum;

@@ -5,7 +5,8 @@ use rustix::io::Errno;
 /// The alias keeps serde from borrowing these fields from its input.
 type StaticStr = &'static str;
 
-/// The reason why a transfer failed. Each message is a complete user-facing clause. A side that fails sends its message to the other side.
+/// The reason why a transfer failed. Each message is a complete user-facing clause. A side that fails sends
+/// its message to the other side.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 pub enum Error {
     #[error("cannot {action} {path} on the {side}: {errno}")]

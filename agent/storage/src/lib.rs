@@ -1,14 +1,20 @@
-//! Copies a directory to another node in repeated passes, over any stream. This crate knows nothing about swarms.
+//! Copies a directory to another node in repeated passes, over any stream. This crate knows nothing about
+//! swarms.
 //!
-//! A [`Sender`] on the source talks to [`receive`] on the target. The target first lists what it has, with a hash for each block of
-//! 16 KiB. The sender keeps that list up to date (`core/replica.rs`), and each pass sends only the differences. Passes may run while a
-//! program writes. After the last pass, which runs when the program has stopped, the target is identical and on disk.
+//! A [`Sender`] on the source talks to [`receive`] on the target. The target first lists what it has, with a
+//! hash for each block of 16 KiB. The sender keeps that list up to date (`core/replica.rs`), and each pass
+//! sends only the differences. Passes may run while a program writes. After the last pass, which runs when
+//! the program has stopped, the target is identical and on disk.
 //!
-//! Neither side stores any state outside the directory. After a crash, a new session continues from the target's existing data.
+//! Neither side stores any state outside the directory. After a crash, a new session continues from the
+//! target's existing data.
 //!
-//! [`replication`] maintains a standby copy on another node, which is always a consistent snapshot and has a history. [`backups`] stores directories in a restic repository.
+//! [`replication`] maintains a standby copy on another node, which is always a consistent snapshot and has a
+//! history. [`backups`] stores directories in a restic repository.
 //!
-//! The receiver does not trust the sender, and the sender does not trust the program that writes to the directory. `io/root_dir.rs` opens all files, and never follows a symbolic link or enters a mount. [`worker`] runs the work in child processes.
+//! The receiver does not trust the sender, and the sender does not trust the program that writes to the
+//! directory. `io/root_dir.rs` opens all files, and never follows a symbolic link or enters a mount.
+//! [`worker`] runs the work in child processes.
 
 pub mod backups;
 mod core;

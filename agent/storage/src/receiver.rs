@@ -1,4 +1,5 @@
-//! The target's side of a transfer: lists the directory's current contents, then applies the sender's changes.
+//! The target's side of a transfer: lists the directory's current contents, then applies the sender's
+//! changes.
 
 pub mod apply;
 #[cfg(test)]
@@ -23,15 +24,18 @@ use crate::io::scan::{Omitted, scan};
 use crate::io::threads;
 use crate::options::Options;
 
-/// The delay between attempts to lock the directory. Retries are needed because a cancelled session holds the lock until its system call returns.
+/// The delay between attempts to lock the directory. Retries are needed because a cancelled session holds the
+/// lock until its system call returns.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 const LOCK_ATTEMPTS: u32 = 500;
 
-/// Makes `dir` a copy of the directory that a [`Sender`](crate::Sender) sends. The directory must exist, and no other program may write to it. Its path must not contain a symbolic link.
+/// Makes `dir` a copy of the directory that a [`Sender`](crate::Sender) sends. The directory must exist, and
+/// no other program may write to it. Its path must not contain a symbolic link.
 ///
 /// **Everything in the directory is replaced.** Blocks that are already equal are not transferred.
 ///
-/// Returns `Ok` after the sender's last pass, when the copy is identical and on disk. After an error, or if the future is dropped, the directory holds a mix of old and new data, which a later session can complete.
+/// Returns `Ok` after the sender's last pass, when the copy is identical and on disk. After an error, or if
+/// the future is dropped, the directory holds a mix of old and new data, which a later session can complete.
 pub async fn receive(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     dir: &Path,
@@ -93,7 +97,8 @@ pub fn lock(dir: &RootDir, check_cancelled: CancelCheck) -> Result<(), Error> {
     Err(Error::Busy)
 }
 
-/// Returns the paths of files that also have a hard link outside the directory. A write to such a file would change data outside it.
+/// Returns the paths of files that also have a hard link outside the directory. A write to such a file would
+/// change data outside it.
 fn externally_linked_paths(tree: &Tree) -> Vec<Vec<u8>> {
     let numbers = number_files(tree);
     let mut names_inside = vec![0; tree.len()];
@@ -107,7 +112,8 @@ fn externally_linked_paths(tree: &Tree) -> Vec<Vec<u8>> {
     shared.map(|((path, _), _)| path.clone()).collect()
 }
 
-/// Sends all names and hashes to the sender. The hashes are computed from the files themselves, so they are correct after any crash.
+/// Sends all names and hashes to the sender. The hashes are computed from the files themselves, so they are
+/// correct after any crash.
 fn send_listing(dir: &RootDir, tree: Tree, conn: &Connection) -> Result<(), Error> {
     let mut jobs = Vec::new();
     let mut files = 0;

@@ -18,13 +18,16 @@ pub use self::transfer::Progress;
 use crate::error::Error;
 use crate::options::Options;
 
-/// Sends a directory to [`receive`](crate::receive) on another node. It may be idle for any length of time between passes.
+/// Sends a directory to [`receive`](crate::receive) on another node. It may be idle for any length of time
+/// between passes.
 ///
-/// A sender cannot be used again after an error, or after one of its futures was dropped. Dropping the sender stops its work. It never modifies the source directory.
+/// A sender cannot be used again after an error, or after one of its futures was dropped. Dropping the sender
+/// stops its work. It never modifies the source directory.
 pub struct Sender(Driver<Session>);
 
 impl Sender {
-    /// Connects to the receiver, and waits until the receiver has listed and hashed its existing data. The path `dir` must not contain a symbolic link, now or during any pass.
+    /// Connects to the receiver, and waits until the receiver has listed and hashed its existing data. The
+    /// path `dir` must not contain a symbolic link, now or during any pass.
     pub async fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         dir: &Path,
@@ -36,17 +39,20 @@ impl Sender {
         Ok(Self(driver))
     }
 
-    /// Sends the changes. Programs may write meanwhile, so the target's files are not a consistent snapshot afterwards.
+    /// Sends the changes. Programs may write meanwhile, so the target's files are not a consistent snapshot
+    /// afterwards.
     pub async fn pass(&mut self) -> Result<PassStats, Error> {
         self.0.run(Session::live_pass).await
     }
 
-    /// Repeats passes as long as they get significantly shorter. Returns the last pass, whose duration estimates that of [`Self::finish`].
+    /// Repeats passes as long as they get significantly shorter. Returns the last pass, whose duration
+    /// estimates that of [`Self::finish`].
     pub async fn catch_up(&mut self) -> Result<PassStats, Error> {
         self.0.catch_up(Session::live_pass).await
     }
 
-    /// Runs the last pass. All programs that write to the directory must have stopped. On success, the target is identical and on disk.
+    /// Runs the last pass. All programs that write to the directory must have stopped. On success, the target
+    /// is identical and on disk.
     ///
     /// Fails with [`Error::StillWritten`] if a time stamp shows a change during the pass.
     pub async fn finish(mut self) -> Result<PassStats, Error> {

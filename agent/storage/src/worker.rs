@@ -1,4 +1,5 @@
-//! Processes directory contents in child processes. Containers and other nodes control that input, so a crash or memory exhaustion must not affect the caller.
+//! Processes directory contents in child processes. Containers and other nodes control that input, so a crash
+//! or memory exhaustion must not affect the caller.
 //!
 //! A worker's standard input is a socket for requests and responses, one line of JSON each. Its standard
 //! output is a socket for the stream to the other node. The parent relays that stream, so the worker has no

@@ -1,9 +1,12 @@
-//! Backups of volumes. The managers store the jobs (`control/orchestrator/src/volume/backups.rs`). This file starts one async task for each job of
-//! this node, and removes what finished jobs have left. On the leader, it also starts the jobs that are due.
+//! Backups of volumes. The managers store the jobs (`control/orchestrator/src/volume/backups.rs`). This file
+//! starts one async task for each job of this node, and removes what finished jobs have left. On the leader,
+//! it also starts the jobs that are due.
 //!
-//! - `save.rs`, `restore.rs` and `restore_test.rs` implement backups, restores and restore tests. `job.rs` holds their shared context.
+//! - `save.rs`, `restore.rs` and `restore_test.rs` implement backups, restores and restore tests. `job.rs`
+//!   holds their shared context.
 //! - `requests.rs` handles the `skep volume` commands, and `recovery.rs` finds the volumes of a lost swarm.
-//! - All work on the repository runs in a separate process (`client.rs`, `worker.rs`, `s3.rs`), and so does the freeze (`freezer.rs`).
+//! - All work on the repository runs in a separate process (`client.rs`, `worker.rs`, `s3.rs`), and so does
+//!   the freeze (`freezer.rs`).
 //!
 //! After a restart of the agent, a job starts over. Only a restore resumes where it stopped.
 

@@ -30,6 +30,7 @@ pub struct NodeContext {
     pub relays: broadcast::Sender<TunnelRequest>,
     /// Held during each freeze, because the end of one freeze would thaw the containers of another.
     pub freezing: Arc<Mutex<()>>,
-    /// Tracks writes to the state directory. A node that leaves waits for them before it empties the directory.
+    /// Tracks writes to the state directory. A node that leaves waits for them before it empties the
+    /// directory.
     pub writes: TaskTracker,
 }

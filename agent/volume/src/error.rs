@@ -1,4 +1,5 @@
-//! The error of a step in a move or a backup, and the steps that both nodes share: aborting, and retrying the cleanup until it succeeds.
+//! The error of a step in a move or a backup, and the steps that both nodes share: aborting, and retrying the
+//! cleanup until it succeeds.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use skep_storage::PassStats;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// How long a node retries after transient errors, such as a broken connection. An agent restarts well within this time.
+/// How long a node retries after transient errors, such as a broken connection. An agent restarts well within
+/// this time.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -75,14 +77,16 @@ pub fn ensure_complete(passes: &[PassStats]) -> Result<(), VolumeError> {
     }
 }
 
-/// Waits until the assignment meets a condition. Never returns if the assignment is gone, because its task is then being dropped.
+/// Waits until the assignment meets a condition. Never returns if the assignment is gone, because its task is
+/// then being dropped.
 pub async fn until<T>(item: &watch::Receiver<T>, condition: impl FnMut(&T) -> bool) {
     if item.clone().wait_for(condition).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// Runs `work` until the leader has decided the move. If `work` fails, reports that to the managers, and the leader then ends the move.
+/// Runs `work` until the leader has decided the move. If `work` fails, reports that to the managers, and the
+/// leader then ends the move.
 pub async fn until_decided(
     item: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
@@ -102,8 +106,8 @@ pub async fn until_decided(
     }
 }
 
-/// Repeats `step` until it succeeds. Until then, the scheduler keeps the volumes' tasks off this node. `step` returns the names of the
-/// retained data.
+/// Repeats `step` until it succeeds. Until then, the scheduler keeps the volumes' tasks off this node. `step`
+/// returns the names of the retained data.
 pub async fn clean_up<F>(status: &watch::Sender<MoveStatus>, step: impl Fn() -> F)
 where
     F: Future<Output = Result<Vec<String>, VolumeError>>,

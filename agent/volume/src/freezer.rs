@@ -1,7 +1,10 @@
-//! Freezes containers briefly with the kernel's cgroup freezer. `docker pause` is not used, because the Engine then reports the
-//! container as unhealthy (moby container/health.go, `CloseMonitorChannel`), and only the Engine could thaw it.
+//! Freezes containers briefly with the kernel's cgroup freezer. `docker pause` is not used, because the
+//! Engine then reports the container as unhealthy (moby container/health.go, `CloseMonitorChannel`), and only
+//! the Engine could thaw it.
 //!
-//! No container stays frozen, whichever process dies. A small process, the *guard*, freezes and thaws. It thaws when the agent finishes or dies, and at the time limit. The agent thaws if the guard dies. If both die, a marker file tells the next agent what to thaw.
+//! No container stays frozen, whichever process dies. A small process, the *guard*, freezes and thaws. It
+//! thaws when the agent finishes or dies, and at the time limit. The agent thaws if the guard dies. If both
+//! die, a marker file tells the next agent what to thaw.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -23,7 +26,8 @@ use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::process::volume_command;
 
-/// Lists the freezer files of the frozen containers. It is in the agent's run directory, which a reboot empties.
+/// Lists the freezer files of the frozen containers. It is in the agent's run directory, which a reboot
+/// empties.
 const MARKER_FILE: &str = "frozen";
 /// The freezer file's name in cgroup v1 and v2.
 const FREEZER_FILE_V1: &str = "freezer.state";
@@ -42,7 +46,8 @@ fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Volu
         .into_iter()
         .find_map(|(controller, file)| {
             let own = skep_host::core::cgroup::cgroup_dir(&mounts, &groups, controller)?;
-            // The container's init process may have moved into a child cgroup. A cgroup without the container's id may hold other programs.
+            // The container's init process may have moved into a child cgroup. A cgroup without the
+            // container's id may hold other programs.
             let is_container = |group: &&Path| {
                 group
                     .file_name()
@@ -54,7 +59,8 @@ fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Volu
     found.map(Some).ok_or_else(missing)
 }
 
-/// The files that freeze these containers. A container that a user has paused is left out, because it must stay paused.
+/// The files that freeze these containers. A container that a user has paused is left out, because it must
+/// stay paused.
 pub fn freezer_files_of(containers: &[ContainerInspectResponse]) -> Result<Vec<PathBuf>, VolumeError> {
     let mut freezer_files = Vec::new();
     for ContainerInspectResponse { id, state, .. } in containers {
@@ -158,7 +164,8 @@ impl Freezer {
         Freezer { run_dir, lock }
     }
 
-    /// Runs `work` while the containers are frozen, and returns for how long they were. `None`: they were thawed before the work was done.
+    /// Runs `work` while the containers are frozen, and returns for how long they were. `None`: they were
+    /// thawed before the work was done.
     pub async fn while_frozen(
         &self,
         freezer_files: &[PathBuf],
@@ -166,7 +173,8 @@ impl Freezer {
         work: impl Future<Output = Result<(), VolumeError>>,
     ) -> Result<Option<Duration>, VolumeError> {
         let _guard = self.lock.lock().await;
-        // Skip containers that are frozen already. The watchdog may have frozen them, and they must not be thawed.
+        // Skip containers that are frozen already. The watchdog may have frozen them, and they must not be
+        // thawed.
         let running = freezer_files
             .iter()
             .filter(|freezer_file| !is_frozen(freezer_file).unwrap_or(false));
@@ -223,7 +231,8 @@ async fn with_guard(
         .unwrap_or(Ok(None))
 }
 
-/// `skep volume freeze`: the guard. Its exit code is 0 only if the containers stayed frozen until its input ended.
+/// `skep volume freeze`: the guard. Its exit code is 0 only if the containers stayed frozen until its input
+/// ended.
 ///
 /// # Errors
 /// The guard cannot watch for signals. Nothing was frozen then.

@@ -1,7 +1,8 @@
-//! The identity of this node's volumes. The managers' rules are in `control/orchestrator/src/volume_data/records.rs`. This file tells the managers
-//! which data the node has.
+//! The identity of this node's volumes. The managers' rules are in
+//! `control/orchestrator/src/volume_data/records.rs`. This file tells the managers which data the node has.
 //!
-//! - `marker.rs` stores a volume's id and generation beside its data, and `local/verify.rs` compares them with the managers' record.
+//! - `marker.rs` stores a volume's id and generation beside its data, and `local/verify.rs` compares them
+//!   with the managers' record.
 //! - `prepare.rs` gives a task's volumes their data before the task starts.
 //! - `requests.rs` serves `skep volume choose` on a manager.
 
@@ -26,7 +27,8 @@ use crate::local::store::Store;
 
 /// The time between two scans while all volumes are in place.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
-/// The time between two scans while a volume lacks its data. The data may return, as when a disk is mounted late.
+/// The time between two scans while a volume lacks its data. The data may return, as when a disk is mounted
+/// late.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after an error, and while the managers' records differ from the report.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -52,7 +54,8 @@ pub async fn run(context: NodeContext) {
     report_loop(&node, desired, statuses).await;
 }
 
-/// A change of these values starts a scan early: the node's volumes, and the progress of the tasks that have mounts.
+/// A change of these values starts a scan early: the node's volumes, and the progress of the tasks that have
+/// mounts.
 #[derive(PartialEq)]
 struct Trigger {
     is_complete: bool,
@@ -147,7 +150,8 @@ struct Node {
 }
 
 impl Node {
-    /// Returns the volume's state. Also marks data that a move or a restore has installed, because no task may start that would do so.
+    /// Returns the volume's state. Also marks data that a move or a restore has installed, because no task
+    /// may start that would do so.
     async fn state(&self, item: &VolumeAssignment) -> Result<VolumeState, VolumeError> {
         let name = &item.expected.name;
         let disk = match crate::local::verify::inspect(&self.store, name).await? {

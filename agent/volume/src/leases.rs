@@ -1,9 +1,11 @@
-//! This node's roles in the leases that make an automatic fail-over safe. `control/orchestrator/src/volume/replication/lease.rs` explains the idea, and
-//! `core/` has the rules of both sides.
+//! This node's roles in the leases that make an automatic fail-over safe.
+//! `control/orchestrator/src/volume/replication/lease.rs` explains the idea, and `core/` has the rules of
+//! both sides.
 //!
-//! - For its own volumes, the node runs the *fencing watchdog* (`watchdog.rs`), which renews the leases and freezes the tasks when one runs out.
-//!   The watchdog is a process of its own, so it also works while the agent is down. `config.rs` has the two files between them.
-//!   `supervisor.rs` configures and restarts the watchdog.
+//! - For its own volumes, the node runs the *fencing watchdog* (`watchdog.rs`), which renews the leases and
+//!   freezes the tasks when one runs out. The watchdog is a process of its own, so it also works while the
+//!   agent is down. `config.rs` has the two files between them. `supervisor.rs` configures and restarts the
+//!   watchdog.
 //! - For the volumes of other nodes, the agent is a witness (`witness_server.rs`).
 
 mod config;
@@ -68,7 +70,8 @@ impl supervisor::Host for Node<'_> {
     }
 }
 
-/// Updates the watchdog's config. The leases on disk stay unchanged until the managers have sent complete assignments.
+/// Updates the watchdog's config. The leases on disk stay unchanged until the managers have sent complete
+/// assignments.
 async fn update_config(
     context: &NodeContext,
     files: &Files,

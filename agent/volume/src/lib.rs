@@ -1,5 +1,5 @@
-//! A node's volume controllers. The managers decide what happens to a volume ([`skep_orchestrator::volume`]), these controllers carry
-//! that out, and [`skep_storage`] transfers and stores the bytes.
+//! A node's volume controllers. The managers decide what happens to a volume ([`skep_orchestrator::volume`]),
+//! these controllers carry that out, and [`skep_storage`] transfers and stores the bytes.
 //!
 //! | controller | purpose |
 //! |---|---|
@@ -9,8 +9,8 @@
 //! | [`replication`] | keeps an asynchronous copy on a standby node |
 //! | [`leases`] | fences the source before a standby takes over |
 //!
-//! They share [`local`] (a volume's files on this node), `transport` (connections to other nodes) and [`freezer`]. [`requests`] handles
-//! the `skep volume` commands on a manager.
+//! They share [`local`] (a volume's files on this node), `transport` (connections to other nodes) and
+//! [`freezer`]. [`requests`] handles the `skep volume` commands on a manager.
 
 pub mod backups;
 mod context;

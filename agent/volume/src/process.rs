@@ -9,7 +9,8 @@ use tokio::process::Command;
 /// Runs all bulk work on the contents of volumes, except the work on the backup repository.
 pub const TRANSFER: Launcher = Launcher(|| volume_command("transfer"));
 
-/// Builds a `skep volume` command. `/proc/self/exe` is the running program, even if an upgrade has replaced its file.
+/// Builds a `skep volume` command. `/proc/self/exe` is the running program, even if an upgrade has replaced
+/// its file.
 pub fn volume_command(subcommand: &str) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("skep").args(["volume", subcommand]).process_group(0);

@@ -1,8 +1,13 @@
-//! Asynchronous replication of volumes to standby nodes. The leader decides which replications exist (`control/orchestrator/src/volume/replication.rs`). This file runs that planner on the leader, starts one async task for each replication of this node, and removes the standbys that the swarm has dropped.
+//! Asynchronous replication of volumes to standby nodes. The leader decides which replications exist
+//! (`control/orchestrator/src/volume/replication.rs`). This file runs that planner on the leader, starts one
+//! async task for each replication of this node, and removes the standbys that the swarm has dropped.
 //!
-//! - `source.rs` decides when the source runs a round and when it reconnects. `rounds.rs` runs one round, with the freeze.
-//! - `standby.rs` receives the data, and sends a recovery point back for a restore. `store.rs` manages the standbys on disk.
-//! - `requests.rs` handles the `skep volume` commands. A failover is a move (`moves/`), and `leases.rs` makes an automatic one safe.
+//! - `source.rs` decides when the source runs a round and when it reconnects. `rounds.rs` runs one round,
+//!   with the freeze.
+//! - `standby.rs` receives the data, and sends a recovery point back for a restore. `store.rs` manages the
+//!   standbys on disk.
+//! - `requests.rs` handles the `skep volume` commands. A failover is a move (`moves/`), and `leases.rs` makes
+//!   an automatic one safe.
 
 pub mod requests;
 pub mod rounds;
@@ -33,7 +38,8 @@ use crate::transport::listener::Listener;
 use rounds::RoundRunner;
 use store::StandbyStore;
 
-/// The minimum interval between the leader's plans. In a large swarm, the interval is `BACKOFF_FACTOR` times the duration of a plan.
+/// The minimum interval between the leader's plans. In a large swarm, the interval is `BACKOFF_FACTOR` times
+/// the duration of a plan.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const BACKOFF_FACTOR: u32 = 50;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
@@ -85,7 +91,8 @@ fn generation_of(items: &Assignments) -> u64 {
     items.swarm.as_ref().map_or(0, |swarm| swarm.generation)
 }
 
-/// Runs `start` for each replication, with the swarm's generation. Runs `sweep` periodically, and with the ids of the replications that the managers have dropped.
+/// Runs `start` for each replication, with the swarm's generation. Runs `sweep` periodically, and with the
+/// ids of the replications that the managers have dropped.
 async fn reconcile<C, S>(
     mut desired: watch::Receiver<DesiredState>,
     start: impl Fn(u64, watch::Receiver<ReplicationAssignment>) -> C,
@@ -100,7 +107,8 @@ async fn reconcile<C, S>(
     let mut generation = None;
     loop {
         let current = desired.borrow_and_update().clone();
-        // Cached assignments may name a standby that took over long ago, so only assignments from the managers count.
+        // Cached assignments may name a standby that took over long ago, so only assignments from the
+        // managers count.
         if current.complete {
             let new = generation_of(&current.items);
             let gone = tasks.sync(&current.items.replications, |item| start(new, item));
@@ -173,7 +181,8 @@ mod tests {
     use super::*;
     use crate::timeline::{Timeline, assign};
 
-    /// The node's only copy disappears at second 10, in this generation of the swarm. Sweeps fail until second 20.
+    /// The node's only copy disappears at second 10, in this generation of the swarm. Sweeps fail until
+    /// second 20.
     async fn play(generation: u64) -> String {
         let log = Timeline::new();
         let desired = watch::Sender::default();

@@ -1,4 +1,5 @@
-//! Handles the `skep volume` commands about backups, on a manager (`POST /skep/backups`). No response contains a secret.
+//! Handles the `skep volume` commands about backups, on a manager (`POST /skep/backups`). No response
+//! contains a secret.
 
 use std::collections::BTreeSet;
 

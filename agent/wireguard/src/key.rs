@@ -1,4 +1,5 @@
-//! Generates WireGuard key pairs (X25519). `agent/network/src/core/tunnel.rs` decides when a node's keys are replaced.
+//! Generates WireGuard key pairs (X25519). `agent/network/src/core/tunnel.rs` decides when a node's keys are
+//! replaced.
 
 use std::fmt;
 
@@ -12,7 +13,8 @@ pub type Bytes = [u8; 32];
 pub struct PrivateKey(Bytes);
 
 impl PrivateKey {
-    /// Creates a key from these bytes, clamped (RFC 7748, section 5) so that it equals the key that devices report.
+    /// Creates a key from these bytes, clamped (RFC 7748, section 5) so that it equals the key that devices
+    /// report.
     pub fn new(mut bytes: Bytes) -> Self {
         bytes[0] &= 248;
         bytes[31] = (bytes[31] & 127) | 64;

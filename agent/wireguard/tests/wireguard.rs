@@ -1,4 +1,5 @@
-//! Tests kernel WireGuard devices, if the kernel supports them. The test needs root, and runs in a temporary network namespace.
+//! Tests kernel WireGuard devices, if the kernel supports them. The test needs root, and runs in a temporary
+//! network namespace.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

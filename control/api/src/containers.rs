@@ -1,8 +1,10 @@
-//! Handles `docker run`, `create`, `ps`, `inspect`, `restart` and `rm` of containers on this node. A container on an overlay network
-//! gets its address from the swarm ("Could not attach to network ..."). `docker restart` only stops a task's container, because the
-//! swarm starts a new one.
+//! Handles `docker run`, `create`, `ps`, `inspect`, `restart` and `rm` of containers on this node. A
+//! container on an overlay network gets its address from the swarm ("Could not attach to network ...").
+//! `docker restart` only stops a task's container, because the swarm starts a new one.
 //!
-//! The Engine serves these requests. If the container belongs to a task on another node, that node's Engine does (`remote.rs`). Responses show the swarm's networks instead of the local Docker networks that represent them.
+//! The Engine serves these requests. If the container belongs to a task on another node, that node's Engine
+//! does (`remote.rs`). Responses show the swarm's networks instead of the local Docker networks that
+//! represent them.
 
 pub mod default_route;
 mod rewrite;
@@ -81,7 +83,8 @@ async fn handle_local(
     }
 }
 
-/// Only stops a task's container: the task then ends, and the swarm starts another. A real restart could reuse an address that has been reassigned in the meantime.
+/// Only stops a task's container: the task then ends, and the swarm starts another. A real restart could
+/// reuse an address that has been reassigned in the meantime.
 async fn restart(api: &Api, reference: &str, mut call: ApiRequest) -> ApiResult {
     let (status, container) = api.engine.inspect_container(reference).await?;
     if status == StatusCode::OK && container["Config"]["Labels"][TASK_LABEL].is_string() {
@@ -167,7 +170,8 @@ async fn create_attached(
     }
     if !attachments.is_empty() {
         container::write_attachments(&mut body, attachments);
-        // Newer Engines look up `NetworkMode` at every connect, and a local network gets a new id when the node recreates it. Older Engines need the id, because they allow two networks with the same name.
+        // Newer Engines look up `NetworkMode` at every connect, and a local network gets a new id when the
+        // node recreates it. Older Engines need the id, because they allow two networks with the same name.
         if !is_old && let Some(attachment) = mode_attachments.clone().next() {
             body["HostConfig"]["NetworkMode"] = Value::String(attachment.name.clone());
         }
@@ -205,7 +209,8 @@ async fn create_attached(
     json_answer(StatusCode::CREATED, &created)
 }
 
-/// Connects a new container to the networks that an old Engine did not accept at creation, and reports to the swarm which container owns the attachments.
+/// Connects a new container to the networks that an old Engine did not accept at creation, and reports to the
+/// swarm which container owns the attachments.
 async fn finish_attachments(
     api: &Api,
     id: &str,
@@ -239,7 +244,9 @@ async fn finish_attachments(
     Ok(())
 }
 
-/// Resolves a network reference in a container's body to an overlay, in the form that `attach` takes. On a worker, a network unknown to both the Engine and this node may still belong to the swarm, so the reference is returned unchanged.
+/// Resolves a network reference in a container's body to an overlay, in the form that `attach` takes. On a
+/// worker, a network unknown to both the Engine and this node may still belong to the swarm, so the reference
+/// is returned unchanged.
 pub async fn resolve_overlay(api: &Api, reference: &str) -> Result<Option<String>, ApiError> {
     if container::is_predefined(reference) {
         return Ok(None);
@@ -264,7 +271,8 @@ pub async fn resolve_overlay(api: &Api, reference: &str) -> Result<Option<String
     }
 }
 
-/// Requests an attachment to an overlay from the swarm. Returns `None` if the swarm has no such network; the Engine then reports the error.
+/// Requests an attachment to an overlay from the swarm. Returns `None` if the swarm has no such network; the
+/// Engine then reports the error.
 pub async fn attach(
     api: &Api,
     endpoint: EndpointRequest,

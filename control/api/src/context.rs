@@ -25,7 +25,8 @@ pub struct Api {
 }
 
 impl Api {
-    /// Returns this node's manager, and a state that includes every write acknowledged by any manager. Fails without a manager or a leader.
+    /// Returns this node's manager, and a state that includes every write acknowledged by any manager. Fails
+    /// without a manager or a leader.
     pub async fn fresh_state(&self) -> Result<(Arc<Manager>, Arc<ClusterState>), ApiError> {
         let manager = require_manager(self.daemon.membership())?;
         manager.barrier().await?;

@@ -1,4 +1,5 @@
-//! Pure functions of the API. `core/dto/` builds the responses, `unsupported.rs` rejects features that Skep does not have yet, and `version.rs` decides which API versions are accepted.
+//! Pure functions of the API. `core/dto/` builds the responses, `unsupported.rs` rejects features that Skep
+//! does not have yet, and `version.rs` decides which API versions are accepted.
 
 pub mod container;
 pub mod dashboard;

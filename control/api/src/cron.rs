@@ -1,6 +1,6 @@
-//! Serves `/skep/cron` for `skep cron`. Lists scheduled services and their runs, starts manual runs, and turns support for
-//! swarm-cronjob labels on or off. `control/orchestrator/src/cron.rs` interprets the labels, and `control/orchestrator/src/apply/cron.rs` checks the
-//! changes.
+//! Serves `/skep/cron` for `skep cron`. Lists scheduled services and their runs, starts manual runs, and
+//! turns support for swarm-cronjob labels on or off. `control/orchestrator/src/cron.rs` interprets the
+//! labels, and `control/orchestrator/src/apply/cron.rs` checks the changes.
 
 use hyper::body::Incoming;
 use skep_model::api::cron::{CronConfig, CronList, CronRun, CronService, RunStarted, StartRun};

@@ -1,5 +1,6 @@
-//! The interface between the Docker API and its node. The API uses it to init, join, leave or unlock a swarm, and to get addresses for
-//! standalone containers. `agent/node/src/daemon.rs` implements it, so the API needs no access to the network driver, the kernel or files.
+//! The interface between the Docker API and its node. The API uses it to init, join, leave or unlock a swarm,
+//! and to get addresses for standalone containers. `agent/node/src/daemon.rs` implements it, so the API needs
+//! no access to the network driver, the kernel or files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,13 +118,15 @@ pub struct GrantedAttachment {
 #[async_trait]
 pub trait NodeDaemon: Send + Sync + 'static {
     fn membership(&self) -> Membership;
-    /// Waits until a starting node knows its membership and, on a manager, until the manager runs. The wait is bounded, and skipped if the node started long ago.
+    /// Waits until a starting node knows its membership and, on a manager, until the manager runs. The wait
+    /// is bounded, and skipped if the node started long ago.
     async fn wait_started(&self);
     /// Waits until no init, join, leave or unlock is in progress on this node.
     async fn wait_idle(&self);
     /// Waits until this node's manager differs from `known`, and returns the new one, if any.
     async fn wait_manager_change(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
-    /// Whether this worker has retained its store from when it was a manager, and could resume from it ([`crate::state_dir::restore_retained`]).
+    /// Whether this worker has retained its store from when it was a manager, and could resume from it
+    /// ([`crate::state_dir::restore_retained`]).
     fn has_retained_store(&self) -> bool;
     /// Returns the node id.
     async fn init(&self, request: InitRequest) -> Result<String, ApiError>;
@@ -145,7 +148,8 @@ pub trait NodeDaemon: Send + Sync + 'static {
     }
     /// Maps the Engine id of each local network to its swarm network id.
     fn local_network_ids(&self) -> Arc<BTreeMap<String, String>>;
-    /// Reserves an address on an attachable network (id or name) for a container about to be created, and ensures that the local network exists. `requested` holds static addresses, or is empty.
+    /// Reserves an address on an attachable network (id or name) for a container about to be created, and
+    /// ensures that the local network exists. `requested` holds static addresses, or is empty.
     async fn attach(
         &self,
         network: &str,
@@ -161,7 +165,8 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError>;
     /// The sockets given to containers that mount Docker's socket.
     fn sockets(&self) -> Sockets;
-    /// Refuses an unknown option in a `skep.http.*` label. Only a daemon that contains the gateway knows these options.
+    /// Refuses an unknown option in a `skep.http.*` label. Only a daemon that contains the gateway knows
+    /// these options.
     fn check_route_label(&self, _key: &str) -> Result<(), String> {
         Ok(())
     }
@@ -185,11 +190,13 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn inventory(&self, _names: &str) -> Option<InventoryResponse> {
         None
     }
-    /// The body of `GET /skep/<path>`, which the `skep` command reads. `None` if there is no such endpoint. Served with any API version prefix or none, and never forwarded to the Engine.
+    /// The body of `GET /skep/<path>`, which the `skep` command reads. `None` if there is no such endpoint.
+    /// Served with any API version prefix or none, and never forwarded to the Engine.
     async fn handle_get(&self, path: &str) -> Option<serde_json::Value>;
     /// Subscribes to this node's network flows, for as long as the receiver lives.
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError>;
-    /// Handles `POST /skep/<path>` on this node, and returns the response body. `None` if there is no such endpoint.
+    /// Handles `POST /skep/<path>` on this node, and returns the response body. `None` if there is no such
+    /// endpoint.
     async fn handle_post(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>>;
     /// Handles `POST /skep/backups`, which the volume backup commands send to a manager.
     async fn backups(&self, _request: serde_json::Value) -> Result<serde_json::Value, ApiError> {

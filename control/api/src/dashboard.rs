@@ -1,4 +1,5 @@
-//! Serves `POST /skep/ui`, which turns the dashboard (crate `agent/dashboard/`) on or off. `control/orchestrator/src/dashboard.rs` defines the settings.
+//! Serves `POST /skep/ui`, which turns the dashboard (crate `agent/dashboard/`) on or off.
+//! `control/orchestrator/src/dashboard.rs` defines the settings.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

@@ -1,5 +1,6 @@
-//! Serves `/skep/dns/zones` for `skep dns zone`. Lists, adds and removes the DNS zones that all nodes serve. The first zone is added
-//! only if port 53 is free on every node. `control/orchestrator/src/network/dns_zones.rs` validates zone names.
+//! Serves `/skep/dns/zones` for `skep dns zone`. Lists, adds and removes the DNS zones that all nodes serve.
+//! The first zone is added only if port 53 is free on every node.
+//! `control/orchestrator/src/network/dns_zones.rs` validates zone names.
 
 use std::time::Duration;
 
@@ -33,7 +34,8 @@ pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
     }
 }
 
-/// `GET /skep/dns/zones`: the zones, and for each node the addresses where it serves them, or why it does not.
+/// `GET /skep/dns/zones`: the zones, and for each node the addresses where it serves them, or why it does
+/// not.
 async fn list(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let zones = zones(&state);
@@ -97,7 +99,8 @@ async fn remove(api: &Api, name: &str) -> ApiResult {
     })
 }
 
-/// Queries all nodes that are not down. The results are sorted by node name, and the errors are shown to users.
+/// Queries all nodes that are not down. The results are sorted by node name, and the errors are shown to
+/// users.
 async fn query_all_nodes<'a>(
     api: &Api,
     state: &'a ClusterState,

@@ -1,5 +1,6 @@
-//! `docker events`: merges the Engine's events with the swarm's events (`core/event.rs`). Adds an event whenever a container is
-//! accessed from another node. Defines the filters, and decides when a slow client is disconnected.
+//! `docker events`: merges the Engine's events with the swarm's events (`core/event.rs`). Adds an event
+//! whenever a container is accessed from another node. Defines the filters, and decides when a slow client is
+//! disconnected.
 
 pub mod log;
 
@@ -28,7 +29,8 @@ use crate::proxy::{ApiRequest, proxy_with_body, stream_response as pass_stream};
 use crate::response::{ApiResult, BoxError, bad_request, channel_body, filters};
 use log::TimeRange;
 
-/// The number of lines buffered for a slow client. A full buffer blocks the Engine's stream. A client that misses more than [`log::HISTORY`] swarm events is disconnected, so that it resubscribes.
+/// The number of lines buffered for a slow client. A full buffer blocks the Engine's stream. A client that
+/// misses more than [`log::HISTORY`] swarm events is disconnected, so that it resubscribes.
 const CHANNEL_CAPACITY: usize = 64;
 const NO_LEADER_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The max size of a line from the Engine, in bytes.
@@ -191,7 +193,8 @@ fn encode_line(event: &Event) -> Bytes {
     Bytes::from(text)
 }
 
-/// Takes the complete lines from `buffer`. Replaces the ids of local networks, and drops their create and remove events.
+/// Takes the complete lines from `buffer`. Replaces the ids of local networks, and drops their create and
+/// remove events.
 fn take_engine_lines(api: &Api, buffer: &mut Vec<u8>) -> Bytes {
     let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else {
         return Bytes::new();

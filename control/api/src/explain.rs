@@ -1,4 +1,5 @@
-//! `/skep/explain/REFERENCE`: explains a task or service for `skep explain`. The texts are in `control/orchestrator/src/explain.rs`.
+//! `/skep/explain/REFERENCE`: explains a task or service for `skep explain`. The texts are in
+//! `control/orchestrator/src/explain.rs`.
 
 use skep_model::Task;
 use skep_orchestrator::explain;

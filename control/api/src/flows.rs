@@ -1,4 +1,6 @@
-//! `GET /skep/flow` streams this node's network flows, with one JSON [`Flow`] per line. `GET /skep/flows` streams the flows of all nodes. Decides when to retry a node that does not respond, and detects readers that have silently disconnected.
+//! `GET /skep/flow` streams this node's network flows, with one JSON [`Flow`] per line. `GET /skep/flows`
+//! streams the flows of all nodes. Decides when to retry a node that does not respond, and detects readers
+//! that have silently disconnected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +46,8 @@ pub async fn stream_all(api: &Arc<Api>) -> ApiResult {
     Ok(stream(api, subscribe_all(api)?))
 }
 
-/// Subscribes to the flows of all nodes, including nodes that join later. The stream continues when a node goes away.
+/// Subscribes to the flows of all nodes, including nodes that join later. The stream continues when a node
+/// goes away.
 pub fn subscribe_all(api: &Arc<Api>) -> Result<Lines, ApiError> {
     require_manager(api.daemon.membership())?;
     let (sender, lines) = mpsc::channel(CHANNEL_CAPACITY);

@@ -1,5 +1,5 @@
-//! Serves `/skep/gateway` for `skep gateway ls` and `test`. Returns the services that have gateway labels, and their tasks, even while
-//! the gateway is off. The `skep` command interprets the labels.
+//! Serves `/skep/gateway` for `skep gateway ls` and `test`. Returns the services that have gateway labels,
+//! and their tasks, even while the gateway is off. The `skep` command interprets the labels.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! `POST /skep/import`: `skep migrate run` brings an object of a Docker swarm into this swarm. Unlike the Docker API, this request keeps
-//! the object's id.
+//! `POST /skep/import`: `skep migrate run` brings an object of a Docker swarm into this swarm. Unlike the
+//! Docker API, this request keeps the object's id.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

@@ -1,6 +1,7 @@
-//! Serves `/skep/ingress/addresses`, which lists, adds, removes and moves floating IPs. Also serves `/skep/ingress/allow` and
-//! `/skep/ingress/ipv6`, which control who may connect to published ports. `control/orchestrator/src/apply/floating_ip.rs` and
-//! `control/orchestrator/src/check/floating_ip.rs` check the changes. The agent's endpoint `/skep/ingress` shows which node holds each address.
+//! Serves `/skep/ingress/addresses`, which lists, adds, removes and moves floating IPs. Also serves
+//! `/skep/ingress/allow` and `/skep/ingress/ipv6`, which control who may connect to published ports.
+//! `control/orchestrator/src/apply/floating_ip.rs` and `control/orchestrator/src/check/floating_ip.rs` check
+//! the changes. The agent's endpoint `/skep/ingress` shows which node holds each address.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
@@ -98,7 +99,8 @@ fn format_networks(networks: &[IpNet]) -> Vec<String> {
     }
 }
 
-/// `POST /skep/ingress/allow`: sets the swarm's label, for which the docker CLI has no option. Responds like `GET`.
+/// `POST /skep/ingress/allow`: sets the swarm's label, for which the docker CLI has no option. Responds like
+/// `GET`.
 pub async fn allow(api: &Api, body: Incoming) -> ApiResult {
     let body: SetAllowList = read_skep_json(body).await?;
     let networks = allow_list::parse(&body.allow).map_err(bad_request)?;
@@ -107,7 +109,8 @@ pub async fn allow(api: &Api, body: Incoming) -> ApiResult {
     allowed(api).await
 }
 
-/// `GET /skep/ingress/ipv6`: the swarm's default, and the result for each service with a port in the routing mesh.
+/// `GET /skep/ingress/ipv6`: the swarm's default, and the result for each service with a port in the routing
+/// mesh.
 pub async fn ipv6(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let mut services: Vec<_> = state

@@ -1,5 +1,5 @@
-//! The API's connections. `io/engine.rs` connects to the node's Docker Engine and sets the timeouts. `io/backlog.rs` and
-//! `io/linger.rs` handle connections from clients.
+//! The API's connections. `io/engine.rs` connects to the node's Docker Engine and sets the timeouts.
+//! `io/backlog.rs` and `io/linger.rs` handle connections from clients.
 
 pub mod backlog;
 pub mod engine;

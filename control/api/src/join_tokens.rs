@@ -1,6 +1,6 @@
-//! Serves `/skep/swarm/tokens` for `skep swarm token`. Creates, lists and removes join tokens that expire or have a limited number of
-//! uses. The docker CLI has no option for such tokens. Validates the requested role, lifetime and number of uses.
-//! `control/orchestrator/src/apply/join_token.rs` limits the number of tokens.
+//! Serves `/skep/swarm/tokens` for `skep swarm token`. Creates, lists and removes join tokens that expire or
+//! have a limited number of uses. The docker CLI has no option for such tokens. Validates the requested role,
+//! lifetime and number of uses. `control/orchestrator/src/apply/join_token.rs` limits the number of tokens.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

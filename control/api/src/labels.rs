@@ -1,4 +1,5 @@
-//! Refuses requests that add an unknown, misplaced or invalid `skep.*` label. `control/orchestrator/src/labels/table.rs` lists the labels.
+//! Refuses requests that add an unknown, misplaced or invalid `skep.*` label.
+//! `control/orchestrator/src/labels/table.rs` lists the labels.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,10 @@
-//! Serves the Docker Engine API and Skep's own endpoints (`/skep/...`) on a Unix socket. Requests about the swarm become Raft proposals
-//! or reads of the state. All other requests are proxied to the node's Docker Engine.
+//! Serves the Docker Engine API and Skep's own endpoints (`/skep/...`) on a Unix socket. Requests about the
+//! swarm become Raft proposals or reads of the state. All other requests are proxied to the node's Docker
+//! Engine.
 //!
-//! `route.rs` maps each path to its handler, and each kind of object has a file of handlers, such as `services.rs`. `core/` has the pure
-//! parts: JSON shapes, filters and API versions. The node implements [`NodeDaemon`] for init, join and leave.
+//! `route.rs` maps each path to its handler, and each kind of object has a file of handlers, such as
+//! `services.rs`. `core/` has the pure parts: JSON shapes, filters and API versions. The node implements
+//! [`NodeDaemon`] for init, join and leave.
 //!
 //! This file accepts connections and sets their timeouts.
 
@@ -90,9 +92,12 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// The error for a request that is still open after [`SHUTDOWN_GRACE`].
 const SHUTDOWN_MESSAGE: &str = "Skep was stopped or restarted on this node before the request was finished";
 
-/// Serves the API on `listener` until `shutdown`. Open requests then get one second to finish before they fail.
+/// Serves the API on `listener` until `shutdown`. Open requests then get one second to finish before they
+/// fail.
 ///
-/// Only `skep relay` connects to `relay`; it first sends the uid of the client that it forwards. `engine_socket` is the Docker Engine's Unix socket, which may be unavailable at any time. `tunnels` yields reverse tunnels from managers whose clients address a container on this node.
+/// Only `skep relay` connects to `relay`; it first sends the uid of the client that it forwards.
+/// `engine_socket` is the Docker Engine's Unix socket, which may be unavailable at any time. `tunnels` yields
+/// reverse tunnels from managers whose clients address a container on this node.
 pub async fn serve(
     listener: UnixListener,
     relay: UnixListener,
@@ -225,7 +230,8 @@ fn log_connection_end(ended: Result<(), hyper::Error>) {
     }
 }
 
-/// Routes a request. A change to the swarm runs to completion even if the client disconnects, so that it is never left half done.
+/// Routes a request. A change to the swarm runs to completion even if the client disconnects, so that it is
+/// never left half done.
 async fn dispatch(api: Arc<Api>, request: Request<Incoming>) -> ApiResult {
     let is_change = route::is_mutation(request.method(), request.uri().path());
     let work = async move { route::route_request(&api, request).await };

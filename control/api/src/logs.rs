@@ -1,5 +1,6 @@
-//! Serves `docker service logs` for a service or a task. Checks `--tail` and `--since`, and passes the options on. `logs/collector.rs`
-//! selects the tasks and reports missing logs, `logs/follow.rs` implements `--follow`, and `core/log.rs` formats the lines.
+//! Serves `docker service logs` for a service or a task. Checks `--tail` and `--since`, and passes the
+//! options on. `logs/collector.rs` selects the tasks and reports missing logs, `logs/follow.rs` implements
+//! `--follow`, and `core/log.rs` formats the lines.
 //!
 //! If one log cannot be read, the client still gets the others, and the stream ends with Swarm's warning.
 
@@ -25,7 +26,8 @@ use follow::{Stopped, follow_all};
 
 pub use source::container_log;
 
-/// The number of chunks buffered for a slow client, across all tasks. A full buffer blocks the Engines' streams.
+/// The number of chunks buffered for a slow client, across all tasks. A full buffer blocks the Engines'
+/// streams.
 const CHANNEL_CAPACITY: usize = 32;
 /// The first version in which framed logs have their own content type.
 const MULTIPLEXED_SINCE: ApiVersion = ApiVersion::v1(42);
@@ -126,7 +128,8 @@ fn engine_query(query: &Query) -> Query {
     forwarded
 }
 
-/// Runs until all logs have ended or the client disconnects. If this node's manager or API stops first, the client gets an error.
+/// Runs until all logs have ended or the client disconnects. If this node's manager or API stops first, the
+/// client gets an error.
 async fn run(collector: LogCollector) {
     let collector = Arc::new(collector);
     let reading = async {

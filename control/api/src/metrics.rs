@@ -1,4 +1,6 @@
-//! Serves `POST /skep/metrics` for `skep metrics on` and `off`, which affect all nodes. `agent/monitoring/src/metrics.rs` serves the metrics, and handles the `GET` request for a node's own status.
+//! Serves `POST /skep/metrics` for `skep metrics on` and `off`, which affect all nodes.
+//! `agent/monitoring/src/metrics.rs` serves the metrics, and handles the `GET` request for a node's own
+//! status.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

@@ -1,6 +1,7 @@
-//! Handles `docker network ls`, `create` and `rm`. Decides whether a network belongs to the swarm or to the Docker Engine, and hides
-//! the local Docker networks that represent swarm networks. Refuses wrong drivers and names ("network with name ... already exists").
-//! `networks/plugin.rs` handles plugin drivers. `control/orchestrator/src/apply/network.rs` handles subnets, gateways and the error "in use by".
+//! Handles `docker network ls`, `create` and `rm`. Decides whether a network belongs to the swarm or to the
+//! Docker Engine, and hides the local Docker networks that represent swarm networks. Refuses wrong drivers
+//! and names ("network with name ... already exists"). `networks/plugin.rs` handles plugin drivers.
+//! `control/orchestrator/src/apply/network.rs` handles subnets, gateways and the error "in use by".
 
 mod connect;
 mod inspect;
@@ -100,7 +101,8 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
             format!("network with name {} already exists", request.name),
         )
     };
-    // The swarm creates all overlays. It creates other networks only if the client asks for the scope `swarm`.
+    // The swarm creates all overlays. It creates other networks only if the client asks for the scope
+    // `swarm`.
     if request.driver != OVERLAY && request.scope != "swarm" {
         if known_networks(api.daemon.as_ref())
             .overlays()
@@ -160,7 +162,8 @@ async fn create_local(api: &Api, call: ApiRequest, bytes: &Bytes, request: &Netw
     Ok(stream_response(proxy_with_body(api, call, body).await?))
 }
 
-/// The messages are those of moby daemon/network.go and, in daemon/libnetwork, of controller.go and cnmallocator/provider.go.
+/// The messages are those of moby daemon/network.go and, in daemon/libnetwork, of controller.go and
+/// cnmallocator/provider.go.
 fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
     if request.scope == "local" {
         let message = "cannot downgrade network scope for overlay networks";
@@ -180,7 +183,8 @@ fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether the swarm has a network of that name. Another manager may have removed the network a moment ago, or created it.
+/// Whether the swarm has a network of that name. Another manager may have removed the network a moment ago,
+/// or created it.
 async fn exists_in_swarm(manager: &Manager, name: &str) -> Result<bool, ApiError> {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
@@ -189,7 +193,8 @@ async fn exists_in_swarm(manager: &Manager, name: &str) -> Result<bool, ApiError
         .is_some_and(|network| network.spec.name == name))
 }
 
-/// Whether the Engine has a network of that name that does not represent a swarm network. False while the Engine is down.
+/// Whether the Engine has a network of that name that does not represent a swarm network. False while the
+/// Engine is down.
 async fn exists_in_engine(api: &Api, name: &str) -> bool {
     let local_networks = api.daemon.local_network_ids();
     match api.engine.get("/networks").await {

@@ -1,5 +1,6 @@
-//! Handles `docker node ls` (with filters), `inspect`, `update`, `promote`, `demote` and `rm`. Decides when a manager is shown as
-//! unreachable. Refuses a demotion that would lose the quorum. Limits how long a promotion waits for an earlier demotion.
+//! Handles `docker node ls` (with filters), `inspect`, `update`, `promote`, `demote` and `rm`. Decides when a
+//! manager is shown as unreachable. Refuses a demotion that would lose the quorum. Limits how long a
+//! promotion waits for an earlier demotion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,8 @@ use crate::{Api, labels};
 /// How long a promotion waits for the end of a demotion.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Whether the node is a Raft member, or left without being demoted. False for a promoted node whose manager has not started yet.
+/// Whether the node is a Raft member, or left without being demoted. False for a promoted node whose manager
+/// has not started yet.
 pub(super) fn is_manager(node: &Node) -> bool {
     node.raft_id != 0 && (!node.manager_address.is_empty() || node.state() == NodeState::Down)
 }

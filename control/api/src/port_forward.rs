@@ -1,5 +1,5 @@
-//! Serves `GET /skep/forward/REFERENCE?port=80` for `skep forward`. Connects the client to a port of a task on any node.
-//! `core/remote_access.rs` finds the task, and `NodeDaemon::dial` connects to the port.
+//! Serves `GET /skep/forward/REFERENCE?port=80` for `skep forward`. Connects the client to a port of a task
+//! on any node. `core/remote_access.rs` finds the task, and `NodeDaemon::dial` connects to the port.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Forwards non-swarm requests, such as `docker build`, `pull`, `exec` and `attach`, to the node's Docker Engine. Streams both ways.
+//! Forwards non-swarm requests, such as `docker build`, `pull`, `exec` and `attach`, to the node's Docker
+//! Engine. Streams both ways.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -37,7 +38,8 @@ pub async fn proxy_request(api: &Api, call: ApiRequest) -> ApiResult {
     Ok(downstream_response(api, client, response))
 }
 
-/// Builds the upstream request from a client's request. Also returns the client's connection, if it can be upgraded.
+/// Builds the upstream request from a client's request. Also returns the client's connection, if it can be
+/// upgraded.
 pub fn upstream_request(target: Uri, mut parts: Parts, body: Body) -> (Request<Body>, Option<OnUpgrade>) {
     let client = parts.extensions.remove::<OnUpgrade>();
     let wants_upgrade = parts.headers.contains_key(UPGRADE);
@@ -132,7 +134,8 @@ fn upgrade_response(
     Response::from_parts(parts, empty_body())
 }
 
-/// Copies in both directions until both have ended. EOF from one side is forwarded as a half-close, because `echo x | docker exec -i` closes its input first.
+/// Copies in both directions until both have ended. EOF from one side is forwarded as a half-close, because
+/// `echo x | docker exec -i` closes its input first.
 pub fn bridge<S>(
     api: &Api,
     client: OnUpgrade,

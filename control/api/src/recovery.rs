@@ -1,5 +1,5 @@
-//! Handles the requests of `skep backup`, `skep restore` and `skep swarm reconnect`, and creates the swarm's backup key.
-//! `control/orchestrator/src/backup.rs` defines the backup file.
+//! Handles the requests of `skep backup`, `skep restore` and `skep swarm reconnect`, and creates the swarm's
+//! backup key. `control/orchestrator/src/backup.rs` defines the backup file.
 //!
 //! All these requests use `POST`, so a proxy that allows only `GET` exposes neither the key nor a backup.
 
@@ -86,7 +86,8 @@ async fn read_client_key(body: Incoming) -> Result<BackupKey, ApiError> {
     BackupKey::parse(&key).map_err(|error| bad_request(error.to_string()))
 }
 
-/// The backup contains every change acknowledged before the request. A manager without a leader cannot guarantee that, and refuses.
+/// The backup contains every change acknowledged before the request. A manager without a leader cannot
+/// guarantee that, and refuses.
 async fn backup(api: &Api, client_key: Option<BackupKey>) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let key = match client_key {

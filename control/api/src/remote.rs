@@ -1,6 +1,10 @@
-//! Handles `docker exec`, `logs`, `cp`, `stop` and similar requests for task containers on other nodes. Finds the container's node, and sends the request to that node's API through a reverse tunnel. Also queries the status endpoints of other nodes.
+//! Handles `docker exec`, `logs`, `cp`, `stop` and similar requests for task containers on other nodes. Finds
+//! the container's node, and sends the request to that node's API through a reverse tunnel. Also queries the
+//! status endpoints of other nodes.
 //!
-//! Skep never looks for a standalone container on other nodes, because scripts often stop or inspect the same container name on every host. `core/remote_access.rs` defines the allowed requests, and `remote/inbound.rs` checks them on the other node.
+//! Skep never looks for a standalone container on other nodes, because scripts often stop or inspect the same
+//! container name on every host. `core/remote_access.rs` defines the allowed requests, and
+//! `remote/inbound.rs` checks them on the other node.
 
 mod execs;
 mod inbound;
@@ -230,7 +234,8 @@ fn publish_access_event(
     api.events.publish(access.event(now()));
 }
 
-/// Sends a GET request to another node. `path` must be one that [`visit::is_node_request`] allows. The body may be an endless stream.
+/// Sends a GET request to another node. `path` must be one that [`visit::is_node_request`] allows. The body
+/// may be an endless stream.
 pub async fn get(api: &Api, node_id: &str, path: &str) -> Result<hyper::Response<Incoming>, ApiError> {
     get_via_manager(require_manager(api.daemon.membership())?.as_ref(), node_id, path).await
 }

@@ -1,4 +1,6 @@
-//! Builds the API's responses: JSON, HTTP statuses, and errors such as "rpc error: code = ..." and "This node is not a swarm manager". Also reads request bodies up to a size limit. `core/unsupported.rs` lists the features that are "not supported by Skep yet".
+//! Builds the API's responses: JSON, HTTP statuses, and errors such as "rpc error: code = ..." and "This node
+//! is not a swarm manager". Also reads request bodies up to a size limit. `core/unsupported.rs` lists the
+//! features that are "not supported by Skep yet".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -118,7 +120,8 @@ impl From<ControlError> for ApiError {
 pub const LOCKED_MESSAGE: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 const PENDING_MESSAGE: &str = "Manager is being prepared or has trouble connecting to the cluster.";
 
-/// Returns this node's manager, or the reason why this node cannot serve swarm routes (moby daemon/cluster/cluster.go errNoManager).
+/// Returns this node's manager, or the reason why this node cannot serve swarm routes (moby
+/// daemon/cluster/cluster.go errNoManager).
 pub fn require_manager(membership: Membership) -> Result<Arc<Manager>, ApiError> {
     let reason = match membership {
         Membership::Manager(_, manager) => return Ok(manager),
@@ -146,7 +149,8 @@ impl From<FindError> for ApiError {
     }
 }
 
-/// Looks up an object in the local state. On a miss, waits until this manager has caught up with the leader and retries once, because the object may have just been created through another manager.
+/// Looks up an object in the local state. On a miss, waits until this manager has caught up with the leader
+/// and retries once, because the object may have just been created through another manager.
 pub async fn look_up<T>(
     manager: &Manager,
     find: impl Fn(&ClusterState) -> Result<&Arc<T>, FindError>,

@@ -1,5 +1,5 @@
-//! Routes each request by method and path, either to a handler or to the Docker Engine. Also decides which requests wait until the
-//! node has started. To add an API request, start here.
+//! Routes each request by method and path, either to a handler or to the Docker Engine. Also decides which
+//! requests wait until the node has started. To add an API request, start here.
 
 use std::sync::Arc;
 
@@ -125,7 +125,8 @@ pub fn is_swarm_path(target: &str) -> bool {
     first.is_some_and(|first| ours.contains(&first))
 }
 
-/// Whether a request changes the swarm. Requests only for the Engine do not count: it cancels a pull or a build when the client disconnects.
+/// Whether a request changes the swarm. Requests only for the Engine do not count: it cancels a pull or a
+/// build when the client disconnects.
 pub fn is_mutation(method: &Method, target: &str) -> bool {
     let Ok((_, path)) = version::split(target) else {
         return false;
@@ -164,7 +165,8 @@ const SWARM_ENDPOINTS: [&str; 17] = [
     "watch",
 ];
 
-/// Whether the request can be served before the node has started: it does not depend on the swarm, or only reports its status.
+/// Whether the request can be served before the node has started: it does not depend on the swarm, or only
+/// reports its status.
 fn is_served_during_startup(segments: &[&str]) -> bool {
     match segments {
         ["skep", endpoint, ..] => !SWARM_ENDPOINTS.contains(endpoint),

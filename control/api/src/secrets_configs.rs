@@ -1,5 +1,6 @@
-//! Handles `docker secret` and `docker config`: `create`, `ls`, `inspect`, `rm` and label updates. `control/orchestrator/src/secret_config.rs` limits
-//! names and sizes, and `control/orchestrator/src/apply/secret_config.rs` returns the error "in use by".
+//! Handles `docker secret` and `docker config`: `create`, `ls`, `inspect`, `rm` and label updates.
+//! `control/orchestrator/src/secret_config.rs` limits names and sizes, and
+//! `control/orchestrator/src/apply/secret_config.rs` returns the error "in use by".
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
@@ -41,7 +42,8 @@ pub async fn handle(
     }
 }
 
-/// An object is listed if any id or name filter matches (swarmkit manager/controlapi/secret.go `ListSecrets`).
+/// An object is listed if any id or name filter matches (swarmkit manager/controlapi/secret.go
+/// `ListSecrets`).
 fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let known: &[&str] = match kind {

@@ -1,5 +1,6 @@
-//! Handles `docker service create`, `update`, `ls`, `inspect` and `rm`, including filters, `--rollback`, registry credentials and
-//! networks. `control/orchestrator/src/validate.rs` checks the other options, and `control/orchestrator/src/apply/service.rs` allocates ports and VIPs.
+//! Handles `docker service create`, `update`, `ls`, `inspect` and `rm`, including filters, `--rollback`,
+//! registry credentials and networks. `control/orchestrator/src/validate.rs` checks the other options, and
+//! `control/orchestrator/src/apply/service.rs` allocates ports and VIPs.
 
 use std::sync::Arc;
 
@@ -77,7 +78,8 @@ async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<Se
     Ok(spec)
 }
 
-/// Refuses swap without a memory limit, and fills in the same values as Swarm (moby daemon/cluster/convert/service.go).
+/// Refuses swap without a memory limit, and fills in the same values as Swarm (moby
+/// daemon/cluster/convert/service.go).
 fn normalize_container(spec: &mut ServiceSpec) -> Result<(), ApiError> {
     let task = &mut spec.task;
     let resources = task.resources.as_ref();
@@ -211,7 +213,9 @@ async fn resolve_spec(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Re
     Ok(spec)
 }
 
-/// Resolves a network of this node's Engine to a swarm id. Services may use only the predefined networks, which every node has (moby daemon/cluster/networks.go populateNetworkID). Returns `unknown` if the Engine has no such network either.
+/// Resolves a network of this node's Engine to a swarm id. Services may use only the predefined networks,
+/// which every node has (moby daemon/cluster/networks.go populateNetworkID). Returns `unknown` if the Engine
+/// has no such network either.
 async fn resolve_predefined_network(
     api: &Api,
     reference: &str,

@@ -1,6 +1,6 @@
-//! Handles `docker swarm init`, `join`, `update`, `leave`, `ca` and `unlock`, and `skep swarm encrypt`. Checks the data path port, the
-//! subnet size and the certificate expiry. Also builds the swarm section of `docker info`, with warnings (for example, if the swarm
-//! has two managers).
+//! Handles `docker swarm init`, `join`, `update`, `leave`, `ca` and `unlock`, and `skep swarm encrypt`.
+//! Checks the data path port, the subnet size and the certificate expiry. Also builds the swarm section of
+//! `docker info`, with warnings (for example, if the swarm has two managers).
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
@@ -277,7 +277,8 @@ pub async fn encryption(api: &Api) -> ApiResult {
     })
 }
 
-/// `POST /skep/swarm/encrypt`: sets the swarm's label, for which the docker CLI has no option. Responds like `GET`.
+/// `POST /skep/swarm/encrypt`: sets the swarm's label, for which the docker CLI has no option. Responds like
+/// `GET`.
 pub async fn encrypt(api: &Api, body: Incoming) -> ApiResult {
     let body: SetEncryption = read_json(body).await?;
     let value = body.always.then(|| encryption::ALWAYS.to_string());
@@ -317,7 +318,8 @@ pub async fn set_labels(api: &Api, labels: Vec<(&str, Option<String>)>) -> Resul
     Ok(())
 }
 
-/// Creates a new root, cross-signed by the old one so that nodes that trust only the old root accept its certificates.
+/// Creates a new root, cross-signed by the old one so that nodes that trust only the old root accept its
+/// certificates.
 fn new_root(cluster: &Cluster) -> Result<RootRotation, ApiError> {
     let failed = |error: AuthorityError| rpc_error(Code::Unknown, &error.to_string());
     let old = Authority {

@@ -1,4 +1,6 @@
-//! Handles `docker version`, `docker info` and `/_ping`. Adds Skep's version and the swarm's state to the Engine's response. `swarm.rs` builds the `Swarm` section of `docker info`, and `core/version.rs` defines the API versions.
+//! Handles `docker version`, `docker info` and `/_ping`. Adds Skep's version and the swarm's state to the
+//! Engine's response. `swarm.rs` builds the `Swarm` section of `docker info`, and `core/version.rs` defines
+//! the API versions.
 
 use std::time::Duration;
 
@@ -21,7 +23,8 @@ pub fn advertised_version(api: &Api) -> ApiVersion {
     advertised(api.engine.cached_version_range().map(|range| range.newest))
 }
 
-/// Refreshes the Engine's version range if it is stale. While the Engine is down or hangs, the cached range is used.
+/// Refreshes the Engine's version range if it is stale. While the Engine is down or hangs, the cached range
+/// is used.
 async fn refresh(api: &Api) {
     match timeout(ENGINE_TIMEOUT, api.engine.version_range()).await {
         Ok(Ok(_)) => {}
@@ -30,7 +33,8 @@ async fn refresh(api: &Api) {
     }
 }
 
-/// Responds even while the Engine is down: swarm routes still work then, and clients only negotiate the version here.
+/// Responds even while the Engine is down: swarm routes still work then, and clients only negotiate the
+/// version here.
 pub async fn ping(api: &Api, method: &Method) -> ApiResult {
     refresh(api).await;
     let body = if method == Method::HEAD { "" } else { "OK" };

@@ -1,5 +1,6 @@
-//! Lists and filters tasks for `docker service ps`, `node ps` and `stack ps`. Also lists containers for `skep ps`.
-//! `core/dto/task.rs` builds a task's JSON, and `control/orchestrator/src/plan/task_reaper.rs` decides how many old tasks are kept.
+//! Lists and filters tasks for `docker service ps`, `node ps` and `stack ps`. Also lists containers for
+//! `skep ps`. `core/dto/task.rs` builds a task's JSON, and `control/orchestrator/src/plan/task_reaper.rs`
+//! decides how many old tasks are kept.
 
 use std::sync::Arc;
 
@@ -70,7 +71,9 @@ pub fn list(api: &Api, query: &Query) -> ApiResult {
 
 /// Whether the task has ended and its service is removed. The leader deletes such a task a moment later.
 ///
-/// Lists by label omit such tasks, because `docker stack rm --detach=false` polls such a list. That command counts the responses that contain an ended task, and stops when the count equals the length of the list (docker/cli `waitOnTasks`). After one such response, it can stop too early or never.
+/// Lists by label omit such tasks, because `docker stack rm --detach=false` polls such a list. That command
+/// counts the responses that contain an ended task, and stops when the count equals the length of the list
+/// (docker/cli `waitOnTasks`). After one such response, it can stop too early or never.
 fn is_leftover(state: &ClusterState, task: &Task) -> bool {
     has_ended(task) && !state.services.contains_key(&task.service_id)
 }

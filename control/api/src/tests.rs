@@ -1,5 +1,5 @@
-//! Tests of the API on a real socket. They use the real state machine and a small stub of the Docker Engine, but no Raft and no
-//! network.
+//! Tests of the API on a real socket. They use the real state machine and a small stub of the Docker Engine,
+//! but no Raft and no network.
 
 mod cli;
 mod clients;

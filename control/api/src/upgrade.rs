@@ -1,4 +1,6 @@
-//! Serves `skep upgrade`. `status` shows the swarm's feature level and the newest level that each node supports. `finish` raises the level, unless a node "needs a newer version of Skep". `control/orchestrator/src/feature_level.rs` defines the levels.
+//! Serves `skep upgrade`. `status` shows the swarm's feature level and the newest level that each node
+//! supports. `finish` raises the level, unless a node "needs a newer version of Skep".
+//! `control/orchestrator/src/feature_level.rs` defines the levels.
 
 use skep_model::api::upgrade::{NodeLevel, UpgradeStatus};
 use skep_model::{Change, Code, RaiseLevel};
@@ -24,7 +26,8 @@ pub async fn show(api: &Api) -> ApiResult {
     })
 }
 
-/// `POST .../finish`: raises the swarm to the newest level that any node supports. Otherwise fails with the names of the nodes that lack it.
+/// `POST .../finish`: raises the swarm to the newest level that any node supports. Otherwise fails with the
+/// names of the nodes that lack it.
 pub async fn finish(api: &Api) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
     let newest = state.nodes.values().map(|node| node.max_level).max();

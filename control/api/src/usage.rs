@@ -1,4 +1,5 @@
-//! Serves `/skep/measures`, the resource usage of all nodes and their tasks. A manager queries each node, with a timeout. It caches the responses briefly, so that additional clients cause no additional requests.
+//! Serves `/skep/measures`, the resource usage of all nodes and their tasks. A manager queries each node,
+//! with a timeout. It caches the responses briefly, so that additional clients cause no additional requests.
 
 pub mod cache;
 
@@ -74,7 +75,8 @@ fn log_failure(node_id: &str, error: &ApiError) {
     tracing::debug!(error, node_id, "a node did not report its resource usage");
 }
 
-/// Fetches another node's resource usage, for callers without an `Api`. Returns `None` if the node did not respond.
+/// Fetches another node's resource usage, for callers without an `Api`. Returns `None` if the node did not
+/// respond.
 pub async fn fetch_node_usage(manager: &Manager, node_id: &str) -> Option<NodeUsageStats> {
     let reply = async {
         let response = get_via_manager(manager, node_id, ENDPOINT).await?;

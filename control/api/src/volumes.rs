@@ -1,4 +1,6 @@
-//! Handles `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps named volumes, even if an old Docker Engine would remove them. The Engine serves all other requests. `volumes/all_nodes.rs` handles the volumes of all nodes.
+//! Handles `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps
+//! named volumes, even if an old Docker Engine would remove them. The Engine serves all other requests.
+//! `volumes/all_nodes.rs` handles the volumes of all nodes.
 
 pub mod all_nodes;
 pub mod moves;

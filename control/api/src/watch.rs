@@ -1,6 +1,9 @@
-//! Serves `GET /skep/watch`, which streams the swarm's state and its changes to the dashboard as server-sent events. Decides how often the state is read, and when a stalled client is disconnected. `core/dashboard.rs`, `core/load.rs` and `core/traffic.rs` build the content.
+//! Serves `GET /skep/watch`, which streams the swarm's state and its changes to the dashboard as server-sent
+//! events. Decides how often the state is read, and when a stalled client is disconnected.
+//! `core/dashboard.rs`, `core/load.rs` and `core/traffic.rs` build the content.
 //!
-//! One task builds the snapshot of the swarm for all readers, and ends when the last reader has gone. A slow reader gets fewer events, each with all changes since the previous event.
+//! One task builds the snapshot of the swarm for all readers, and ends when the last reader has gone. A slow
+//! reader gets fewer events, each with all changes since the previous event.
 
 pub mod shared_state;
 
@@ -54,7 +57,8 @@ struct Viewer {
     can_change: bool,
 }
 
-/// `?changes=true` means that the viewer may make changes. This is only a hint for the dashboard; requests are authorized elsewhere.
+/// `?changes=true` means that the viewer may make changes. This is only a hint for the dashboard; requests
+/// are authorized elsewhere.
 pub async fn stream(api: &Arc<Api>, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let updates = subscribe(api, &manager);

@@ -1,4 +1,7 @@
-//! The certificate authority. `ca/authority.rs` signs certificates and sets their lifetime. `ca/token.rs` defines the format of join tokens, and `ca/token_auth.rs` checks them. `ca/unlock_key.rs` handles the unlock key, and `ca/identity.rs` stores a node's certificate and key. `ca/dashboard_cert.rs` creates the dashboard's certificate.
+//! The certificate authority. `ca/authority.rs` signs certificates and sets their lifetime. `ca/token.rs`
+//! defines the format of join tokens, and `ca/token_auth.rs` checks them. `ca/unlock_key.rs` handles the
+//! unlock key, and `ca/identity.rs` stores a node's certificate and key. `ca/dashboard_cert.rs` creates the
+//! dashboard's certificate.
 
 pub mod authority;
 pub mod commit_proof;

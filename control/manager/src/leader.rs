@@ -1,8 +1,8 @@
-//! Starts and stops the loops that run only on the leader. Most loops have a file in `leader/`. Decides how long a leader that has
-//! lost its quorum keeps its sessions with the nodes.
+//! Starts and stops the loops that run only on the leader. Most loops have a file in `leader/`. Decides how
+//! long a leader that has lost its quorum keeps its sessions with the nodes.
 //!
-//! Each loop reads the applied state and proposes commands. No loop calls another loop. The loops are tested in `leader/tests/`,
-//! and whole terms in `run/tests/terms.rs`.
+//! Each loop reads the applied state and proposes commands. No loop calls another loop. The loops are tested
+//! in `leader/tests/`, and whole terms in `run/tests/terms.rs`.
 //!
 //! | loop | reads | writes |
 //! |---|---|---|
@@ -57,7 +57,8 @@ use members::Members;
 
 /// The max number of queued reports. A full queue applies backpressure to the sessions, and so to the nodes.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
-/// A leader without a quorum for this long closes its sessions, so that nodes look for another leader. Longer than the lease, so that a short stall does not end every session.
+/// A leader without a quorum for this long closes its sessions, so that nodes look for another leader. Longer
+/// than the lease, so that a short stall does not end every session.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -72,7 +73,8 @@ pub struct LeaderRunner {
     pub audit: Arc<Audit>,
 }
 
-/// Ends the sessions of a term on drop, even if the manager stops during the term. Otherwise a session blocked on the report queue would keep the stopped manager in memory forever.
+/// Ends the sessions of a term on drop, even if the manager stops during the term. Otherwise a session
+/// blocked on the report queue would keep the stopped manager in memory forever.
 struct SessionsGuard<'a>(&'a Dispatcher);
 
 impl Drop for SessionsGuard<'_> {

@@ -1,4 +1,6 @@
-//! Runs the leader's jobs other than planning: ordering certificates, sending alerts, starting backups and planning volume replication. These jobs store their decisions with `propose_as_leader`, because a job learns of a leader change only after a delay.
+//! Runs the leader's jobs other than planning: ordering certificates, sending alerts, starting backups and
+//! planning volume replication. These jobs store their decisions with `propose_as_leader`, because a job
+//! learns of a leader change only after a delay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +13,8 @@ use crate::{Leader, Manager};
 /// Delay before a failed Raft barrier is retried.
 const BARRIER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Runs `work` whenever this node's manager is the leader, and cancels it when leadership is lost. Runs forever.
+/// Runs `work` whenever this node's manager is the leader, and cancels it when leadership is lost. Runs
+/// forever.
 pub async fn run_while_leader<W: Future<Output = ()>>(
     node_id: &str,
     mut manager: watch::Receiver<Option<Arc<Manager>>>,

@@ -1,5 +1,5 @@
-//! A manager: Raft, the leader's loops, RPC between nodes, and the certificate authority. The state machine that Raft drives is in
-//! [`skep_orchestrator`].
+//! A manager: Raft, the leader's loops, RPC between nodes, and the certificate authority. The state machine
+//! that Raft drives is in [`skep_orchestrator`].
 //!
 //! Other crates use only the names that this file exports. The modules, from the lowest layer to the highest:
 //!

@@ -1,5 +1,5 @@
-//! The interface of a running manager, for the Docker API and the agent. Callers can write changes, read the state, find the leader,
-//! read a container's log, and reach a container on another node.
+//! The interface of a running manager, for the Docker API and the agent. Callers can write changes, read the
+//! state, find the leader, read a container's log, and reach a container on another node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,18 +33,23 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
     /// The leader and its changes. `None` while no leader is reachable.
     fn leader(&self) -> watch::Receiver<Option<Leader>>;
-    /// For each node in session: the Raft index up to which it has applied the swarm's state. Empty while another manager leads.
+    /// For each node in session: the Raft index up to which it has applied the swarm's state. Empty while
+    /// another manager leads.
     fn applied_indexes(&self) -> BTreeMap<String, u64>;
     /// Commits a change through the leader and waits until this manager has applied it too.
     async fn propose(&self, change: Change) -> Result<Applied, ControlError>;
-    /// As [`Self::propose`], for a decision that this manager has made as the leader. Fails with [`ControlError::NoLeader`] if another
-    /// manager leads, because the decision may be out of date.
+    /// As [`Self::propose`], for a decision that this manager has made as the leader. Fails with
+    /// [`ControlError::NoLeader`] if another manager leads, because the decision may be out of date.
     async fn propose_as_leader(&self, change: Change) -> Result<Applied, ControlError>;
     /// Waits until the local state holds everything that was committed before the call (Raft ReadIndex).
     async fn barrier(&self) -> Result<(), ControlError>;
-    /// Streams the log of a container on another node, in the Engine's chunks. `query` is for `/containers/{id}/logs`. If the stream ends early, the last item is an error. Dropping the receiver also stops it on the node.
+    /// Streams the log of a container on another node, in the Engine's chunks. `query` is for
+    /// `/containers/{id}/logs`. If the stream ends early, the last item is an error. Dropping the receiver
+    /// also stops it on the node.
     async fn node_log(&self, node_id: &str, container_id: &str, query: &str) -> Result<NodeLog, LogError>;
-    /// Opens a reverse tunnel to another node's API, for requests about one container, or about the node itself if `container_id` is empty. `uid` is the requesting user's, if known. Returns `None` if the node is not available.
+    /// Opens a reverse tunnel to another node's API, for requests about one container, or about the node
+    /// itself if `container_id` is empty. `uid` is the requesting user's, if known. Returns `None` if the
+    /// node is not available.
     async fn open_tunnel(
         &self,
         node_id: &str,
@@ -55,9 +60,11 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn is_reachable(&self, raft_id: RaftId) -> bool;
     /// Whether other managers vote, as far as this manager knows.
     fn has_peers(&self) -> bool;
-    /// The percentage of the swarm's data that a joining manager has copied. `None`: the manager is not joining.
+    /// The percentage of the swarm's data that a joining manager has copied. `None`: the manager is not
+    /// joining.
     fn join_progress(&self, raft_id: RaftId) -> Option<u32>;
-    /// Asks the managers now whether the swarm can go on without one of them. [`ControlError::Refused`] says why not.
+    /// Asks the managers now whether the swarm can go on without one of them. [`ControlError::Refused`] says
+    /// why not.
     async fn check_removal(&self, raft_id: RaftId) -> Result<(), ControlError>;
     fn log_stats(&self) -> LogStats;
     /// A warning for users about this running manager, if any.
@@ -70,7 +77,8 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn add_peer_hint(&self, address: &str);
     /// Whether the manager stopped because its disk was not writable. The agent restarts it once the disk is.
     fn is_waiting_for_disk(&self) -> bool;
-    /// Whether this manager has just started, and does not yet know the leader or which managers are reachable.
+    /// Whether this manager has just started, and does not yet know the leader or which managers are
+    /// reachable.
     fn is_starting(&self) -> bool;
 }
 

@@ -1,5 +1,5 @@
-//! Asks a node, through the leader, to send a log or open a connection to this manager. Contains log errors such as "node ... is not
-//! available". The node's response arrives in `server/{logs,visits}.rs`.
+//! Asks a node, through the leader, to send a log or open a connection to this manager. Contains log errors
+//! such as "node ... is not available". The node's response arrives in `server/{logs,visits}.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,7 +104,8 @@ impl NodeRequests {
         self.open(node_id, order).await
     }
 
-    /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `order`. Returns `None` if the node is not available.
+    /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `order`. Returns `None`
+    /// if the node is not available.
     pub async fn open(
         &self,
         node_id: &str,
@@ -135,7 +136,8 @@ impl NodeRequests {
         }
     }
 
-    /// Uses `call` to have the leader forward a request to a node. Returns false if the leader could not deliver it.
+    /// Uses `call` to have the leader forward a request to a node. Returns false if the leader could not
+    /// deliver it.
     async fn forward_to_node<F>(&self, call: impl Fn(Member) -> F + Send + Sync) -> Result<bool, ControlError>
     where
         F: Future<Output = Result<tonic::Response<ForwardResponse>, tonic::Status>> + Send,

@@ -1,10 +1,14 @@
-//! Calls between nodes: gRPC over mutual TLS on the managers' port. `control/manager/proto/` lists the calls and who may use them.
+//! Calls between nodes: gRPC over mutual TLS on the managers' port. `control/manager/proto/` lists the calls
+//! and who may use them.
 //!
 //! In reading order:
-//! - Messages: [`hello`] (a node's status), [`wire`] (all other messages), [`contents`] (transfer of secrets and configs), [`pieces`] (chunking of large messages), [`report`] (task states).
-//! - Connections: [`tls`] (peer identity), [`gate`] (closes connections), [`moves`] (address overrides for managers), [`channel`] (dialing), [`line`] (a byte stream inside a call).
+//! - Messages: [`hello`] (a node's status), [`wire`] (all other messages), [`contents`] (transfer of secrets
+//!   and configs), [`pieces`] (chunking of large messages), [`report`] (task states).
+//! - Connections: [`tls`] (peer identity), [`gate`] (closes connections), [`moves`] (address overrides for
+//!   managers), [`channel`] (dialing), [`line`] (a byte stream inside a call).
 //! - The node's side: [`client`] (its session, and all other calls).
-//! - The manager's side: [`orders`] and [`inbox`] (logs and reverse tunnels that a manager requests from nodes), [`server`].
+//! - The manager's side: [`orders`] and [`inbox`] (logs and reverse tunnels that a manager requests from
+//!   nodes), [`server`].
 
 pub mod address_overrides;
 pub mod byte_stream;

@@ -1,5 +1,6 @@
-//! The managers' side of calls between nodes. In `server/`, `listener.rs` sets the connection timeouts, `authorization.rs` decides who may
-//! call, `budget.rs` limits each node, `admission.rs` limits callers without a certificate, and `ca.rs` issues certificates.
+//! The managers' side of calls between nodes. In `server/`, `listener.rs` sets the connection timeouts,
+//! `authorization.rs` decides who may call, `budget.rs` limits each node, `admission.rs` limits callers
+//! without a certificate, and `ca.rs` issues certificates.
 
 mod admission;
 mod authorization;
@@ -48,7 +49,8 @@ pub struct ServerState {
     pub admission: Arc<AdmissionControl>,
 }
 
-/// Reads the first message of a node's stream. `missing` is the error text if the message times out or the stream is empty.
+/// Reads the first message of a node's stream. `missing` is the error text if the message times out or the
+/// stream is empty.
 async fn first_message<T>(stream: &mut Streaming<T>, missing: &str) -> Result<T, Status> {
     let first = tokio::time::timeout(Duration::from_secs(5), stream.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded(missing))??;

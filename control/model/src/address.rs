@@ -1,5 +1,5 @@
-//! An IP address with its prefix length, such as `10.0.1.3/24`. This file also converts it to text and to its stored form.
-//! `control/orchestrator/src/ipam/allocator.rs` allocates addresses.
+//! An IP address with its prefix length, such as `10.0.1.3/24`. This file also converts it to text and to its
+//! stored form. `control/orchestrator/src/ipam/allocator.rs` allocates addresses.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -12,7 +12,8 @@ use prost::Message;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
 #[prost(skip_debug)]
 pub struct Address {
-    /// The upper 64 bits of the address. IPv4 addresses are stored as IPv4-mapped IPv6 addresses (RFC 4291, 2.5.5.2).
+    /// The upper 64 bits of the address. IPv4 addresses are stored as IPv4-mapped IPv6 addresses (RFC 4291,
+    /// 2.5.5.2).
     #[prost(fixed64, tag = "1")]
     high: u64,
     #[prost(fixed64, tag = "2")]
@@ -26,7 +27,8 @@ impl Address {
         Ipv6Addr::from(u128::from(self.high) << 64 | u128::from(self.low)).to_canonical()
     }
 
-    /// Returns the address with its prefix length. An invalid prefix length is replaced by the full length of the address.
+    /// Returns the address with its prefix length. An invalid prefix length is replaced by the full length of
+    /// the address.
     pub fn net(self) -> IpNet {
         let prefix_len = u8::try_from(self.prefix_len).unwrap_or(u8::MAX);
         IpNet::new(self.ip(), prefix_len).unwrap_or_else(|_| self.ip().into())

@@ -1,4 +1,7 @@
-//! The records (*assignments*) that managers send to a node. They describe tasks, networks, services, other nodes and floating IPs. `control/orchestrator/src/assign.rs` selects each node's assignments. A node first gets the COMPLETE set, and then INCREMENTAL changes. This file also defines the modes of published ports (`skep.ingress.mode`).
+//! The records (*assignments*) that managers send to a node. They describe tasks, networks, services, other
+//! nodes and floating IPs. `control/orchestrator/src/assign.rs` selects each node's assignments. A node first
+//! gets the COMPLETE set, and then INCREMENTAL changes. This file also defines the modes of published ports
+//! (`skep.ingress.mode`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,10 +26,12 @@ use crate::shared::Shared;
 use crate::time::{Nanos, Timestamp};
 use crate::trust::ManagerId;
 
-/// The max size of a message between nodes, in bytes. The largest messages are Raft appends with many entries, and a node's complete set of assignments.
+/// The max size of a message between nodes, in bytes. The largest messages are Raft appends with many
+/// entries, and a node's complete set of assignments.
 pub const MAX_MESSAGE_SIZE: usize = 64 << 20;
 
-/// Proof, signed by a manager, that a log entry was committed. Each node keeps the newest proof that it has received (see `control/manager/src/ca/commit_proof.rs`).
+/// Proof, signed by a manager, that a log entry was committed. Each node keeps the newest proof that it has
+/// received (see `control/manager/src/ca/commit_proof.rs`).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct CommitProof {
     /// Raft index of a committed entry.
@@ -57,7 +62,8 @@ pub struct SwarmAssignment {
     /// The node's Raft id if it should be a manager, or 0 if it should be a worker.
     #[prost(uint64, tag = "8")]
     pub raft_id: u64,
-    /// The SHA-256 of the currently trusted root certificates in PEM form. A node whose roots differ renews its certificate.
+    /// The SHA-256 of the currently trusted root certificates in PEM form. A node whose roots differ renews
+    /// its certificate.
     #[prost(bytes = "vec", tag = "9")]
     pub trust_digest: Vec<u8>,
     /// Whether traffic of published ports is encrypted between nodes.
@@ -110,16 +116,19 @@ pub struct PeerAssignment {
     pub underlay: String,
     #[prost(string, tag = "4")]
     pub hostname: String,
-    /// False while the managers consider the node down. The node's tasks are then left out of all datapath tables.
+    /// False while the managers consider the node down. The node's tasks are then left out of all datapath
+    /// tables.
     #[prost(bool, tag = "5")]
     pub ready: bool,
     /// See [`NodeDescription::mtu`].
     #[prost(uint32, tag = "6")]
     pub mtu: u32,
-    /// The peer's WireGuard keys, newest last. Empty unless the peer shares an encrypted network with the receiving node.
+    /// The peer's WireGuard keys, newest last. Empty unless the peer shares an encrypted network with the
+    /// receiving node.
     #[prost(message, repeated, tag = "7")]
     pub tunnel_keys: Vec<TunnelKey>,
-    /// The addresses at which clients reach the node, from its label `skep.dns.address`. If empty, clients use `underlay`.
+    /// The addresses at which clients reach the node, from its label `skep.dns.address`. If empty, clients
+    /// use `underlay`.
     #[prost(message, repeated, tag = "9")]
     pub client_addresses: Vec<Address>,
     /// See [`NodeDescription::local_address`].
@@ -147,7 +156,8 @@ pub struct PublishedServiceAssignment {
     pub ingress_vni: u32,
     #[prost(enumeration = "IngressMode", tag = "7")]
     pub mode: i32,
-    /// The floating IP on which the ports are published. If absent, they are published on the nodes' own addresses, and on all floating IPs that no service requests explicitly.
+    /// The floating IP on which the ports are published. If absent, they are published on the nodes' own
+    /// addresses, and on all floating IPs that no service requests explicitly.
     #[prost(message, optional, tag = "8")]
     pub floating_ip: Option<Address>,
     /// The ports accept IPv6 clients (`skep.ingress.ipv6`).
@@ -181,7 +191,8 @@ impl StringEnum for IngressMode {
     const IGNORE_CASE: bool = false;
 }
 
-/// A floating IP, with the nodes that may hold it and the nodes that grant its lease. The managers do not know which node is active, because the nodes agree on that among themselves.
+/// A floating IP, with the nodes that may hold it and the nodes that grant its lease. The managers do not
+/// know which node is active, because the nodes agree on that among themselves.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FloatingIpAssignment {
     #[prost(string, tag = "1")]
@@ -206,7 +217,8 @@ pub struct FloatingIpAssignment {
     /// Whether the address is reserved for the services that request it by label.
     #[prost(bool, tag = "8")]
     pub dedicated: bool,
-    /// The reports of the owners that have an ingress hook, by node index. Empty if ARP alone moves the address.
+    /// The reports of the owners that have an ingress hook, by node index. Empty if ARP alone moves the
+    /// address.
     #[prost(btree_map = "uint32, message", tag = "9")]
     pub provider: BTreeMap<u32, ProviderStatus>,
 }
@@ -371,10 +383,12 @@ pub struct TaskAssignment {
     /// The node's host name, for templates.
     #[prost(string, tag = "11")]
     pub node_hostname: String,
-    /// The max time to wait for the task's open connections before sending the stop signal. 0 if the service was removed.
+    /// The max time to wait for the task's open connections before sending the stop signal. 0 if the service
+    /// was removed.
     #[prost(int64, tag = "12")]
     pub drain: Nanos,
-    /// The task counts as running only once it listens on a port. See `runs_when_listening` in `control/orchestrator/src/rollout.rs`.
+    /// The task counts as running only once it listens on a port. See `runs_when_listening` in
+    /// `control/orchestrator/src/rollout.rs`.
     #[prost(bool, tag = "13")]
     pub runs_when_listening: bool,
     /// The node's generic resources that are assigned to the task.
@@ -426,7 +440,8 @@ pub struct ExposedServiceAssignment {
     /// The service's labels that the gateway reads.
     #[prost(btree_map = "string, string", tag = "3")]
     pub labels: Labels,
-    /// The network on which the gateway reaches the service's tasks. Empty if the service has no route or no overlay network.
+    /// The network on which the gateway reaches the service's tasks. Empty if the service has no route or no
+    /// overlay network.
     #[prost(string, tag = "4")]
     pub network_id: String,
     /// The name of the service's stack. Empty if the service is not part of a stack.
@@ -469,7 +484,8 @@ pub struct HostNetworkBackends {
     /// The tasks that accept new requests.
     #[prost(message, repeated, tag = "1")]
     pub tasks: Vec<HostTask>,
-    /// A user-facing explanation of why the gateway must not send requests to the tasks. Empty if it may send them.
+    /// A user-facing explanation of why the gateway must not send requests to the tasks. Empty if it may send
+    /// them.
     #[prost(string, tag = "2")]
     pub error: String,
 }
@@ -576,12 +592,14 @@ impl TaskAssignment {
         networks.map(|network| network.network_id.clone()).collect()
     }
 
-    /// Whether the task should stop. This is false for the desired state COMPLETE, which tasks of jobs have while they run.
+    /// Whether the task should stop. This is false for the desired state COMPLETE, which tasks of jobs have
+    /// while they run.
     pub fn should_stop(&self) -> bool {
         self.desired_state > TaskState::Complete as i32
     }
 
-    /// The task's slot, or the node's id for a task without a slot (swarmkit template/context.go, api/naming/naming.go).
+    /// The task's slot, or the node's id for a task without a slot (swarmkit template/context.go,
+    /// api/naming/naming.go).
     pub fn slot_or_node_id(&self, node_id: &str) -> String {
         match self.slot {
             0 => node_id.to_string(),

@@ -1,4 +1,5 @@
-//! The contents of a node's certificate: node id, swarm id, Raft id and time of issue. `control/orchestrator/src/authorization.rs` decides what the node may do.
+//! The contents of a node's certificate: node id, swarm id, Raft id and time of issue.
+//! `control/orchestrator/src/authorization.rs` decides what the node may do.
 
 use crate::{LogPosition, Role};
 

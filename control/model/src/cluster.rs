@@ -1,5 +1,5 @@
-//! The settings of `docker swarm update`, and their defaults. They cover the task history limit, snapshot interval, heartbeat,
-//! certificate expiry, log driver and autolock.
+//! The settings of `docker swarm update`, and their defaults. They cover the task history limit, snapshot
+//! interval, heartbeat, certificate expiry, log driver and autolock.
 //!
 //! Docker's equivalent is `Spec` in moby api/types/swarm/swarm.go.
 
@@ -56,8 +56,8 @@ pub struct RaftConfig {
     #[prost(uint64, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub log_entries_for_slow_followers: u64,
-    /// Skep's Raft has no ticks. `election_tick` and `heartbeat_tick` are stored only for tools that compare what they read with what
-    /// they sent.
+    /// Skep's Raft has no ticks. `election_tick` and `heartbeat_tick` are stored only for tools that compare
+    /// what they read with what they sent.
     #[prost(int64, tag = "4")]
     pub election_tick: i64,
     #[prost(int64, tag = "5")]
@@ -100,7 +100,8 @@ pub struct EncryptionConfig {
 }
 
 impl ClusterSpec {
-    /// Returns these settings with the defaults filled in, as the API shows them (swarmkit manager/state/raft/raft.go, api/defaults).
+    /// Returns these settings with the defaults filled in, as the API shows them (swarmkit
+    /// manager/state/raft/raft.go, api/defaults).
     pub fn with_defaults(&self) -> ClusterSpec {
         let mut spec = self.clone();
         spec.orchestration.task_history_limit.get_or_insert(5);

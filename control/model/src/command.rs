@@ -1,7 +1,8 @@
-//! The commands that managers write to the Raft log, such as `CreateService`. Add new kinds of change here. `control/orchestrator/src/apply/` applies
-//! them.
+//! The commands that managers write to the Raft log, such as `CreateService`. Add new kinds of change here.
+//! `control/orchestrator/src/apply/` applies them.
 //!
-//! Each change carries its own ids, times and random seeds, because `apply` may read neither a clock nor a random number.
+//! Each change carries its own ids, times and random seeds, because `apply` may read neither a clock nor a
+//! random number.
 
 use std::collections::BTreeMap;
 
@@ -167,7 +168,8 @@ pub struct InitCluster {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct UpdateCluster {
-    /// The version that the client read. 0 makes the update unconditional, which only internal writers may do.
+    /// The version that the client read. 0 makes the update unconditional, which only internal writers may
+    /// do.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(message, optional, tag = "2")]
@@ -194,7 +196,8 @@ pub struct ForceNewCluster {
     /// The manager's `host:port`.
     #[prost(string, tag = "2")]
     pub manager_address: String,
-    /// The new [`Cluster::commit_proof_key`]. The key is replaced because nodes may hold proofs for log entries that this manager lacks.
+    /// The new [`Cluster::commit_proof_key`]. The key is replaced because nodes may hold proofs for log
+    /// entries that this manager lacks.
     #[prost(bytes = "vec", tag = "3")]
     pub commit_proof_key: Vec<u8>,
     /// The generation of a swarm that continued without this manager. The new generation is higher.
@@ -202,7 +205,8 @@ pub struct ForceNewCluster {
     pub after_generation: u64,
 }
 
-/// Ends a rotation of the root certificate. Refused while a node lacks a certificate from the new root, or if another rotation has begun.
+/// Ends a rotation of the root certificate. Refused while a node lacks a certificate from the new root, or if
+/// another rotation has begun.
 #[derive(Clone, PartialEq, Message)]
 pub struct FinishRootRotation {
     /// The new root certificate in PEM form.
@@ -232,7 +236,8 @@ pub struct UpdateNode {
     pub spec: NodeSpec,
 }
 
-/// Facts that the leader observed or the node reported. Absent fields stay unchanged. The node's version increases only if a fact changes.
+/// Facts that the leader observed or the node reported. Absent fields stay unchanged. The node's version
+/// increases only if a fact changes.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportNode {
     #[prost(string, tag = "1")]
@@ -269,7 +274,8 @@ pub struct ReportNode {
     pub is_isolated: Option<bool>,
 }
 
-/// Raises the feature level, whose rules apply to all later commands. Rejected while any node does not support the level.
+/// Raises the feature level, whose rules apply to all later commands. Rejected while any node does not
+/// support the level.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct RaiseLevel {
     #[prost(uint32, tag = "1")]
@@ -302,8 +308,9 @@ pub struct CreateService {
     pub spec: ServiceSpec,
 }
 
-/// Creates a service of a Docker swarm together with the history of its tasks. This is a single command, because the planners must
-/// never see the service without its history: they would start a database on an empty volume, or run a finished job again.
+/// Creates a service of a Docker swarm together with the history of its tasks. This is a single command,
+/// because the planners must never see the service without its history: they would start a database on an
+/// empty volume, or run a finished job again.
 #[derive(Clone, PartialEq, Message)]
 pub struct ImportService {
     /// `apply` reads the id, both specs, the published ports, the creation time and `import`.
@@ -347,7 +354,8 @@ pub struct RemoveNetwork {
     pub id: String,
 }
 
-/// The steps that the leader has planned. A step whose precondition no longer holds is skipped, and the next round plans again.
+/// The steps that the leader has planned. A step whose precondition no longer holds is skipped, and the next
+/// round plans again.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanTasks {
     #[prost(message, repeated, tag = "1")]
@@ -408,7 +416,8 @@ pub struct CreateTask {
     pub desired_state: i32,
     #[prost(int64, tag = "5")]
     pub start_not_before: Timestamp,
-    /// Whether an update created the task. The update monitors the task, and counts an early exit as a failure.
+    /// Whether an update created the task. The update monitors the task, and counts an early exit as a
+    /// failure.
     #[prost(bool, tag = "6")]
     pub by_update: bool,
     /// Whether the slot's old task keeps running until the new task runs (start-first).
@@ -420,7 +429,8 @@ pub struct CreateTask {
     /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
     #[prost(bool, tag = "9")]
     pub is_rebalance: bool,
-    /// The task's run, for a service with several runs at a time. If absent, the task belongs to the newest run.
+    /// The task's run, for a service with several runs at a time. If absent, the task belongs to the newest
+    /// run.
     #[prost(uint64, optional, tag = "10")]
     pub job_iteration: Option<u64>,
 }
@@ -497,7 +507,8 @@ pub struct TaskReport {
     pub status: TaskStatus,
 }
 
-/// Attaches a plain container to a network. `apply` allocates the address, and returns it in [`Applied::address`].
+/// Attaches a plain container to a network. `apply` allocates the address, and returns it in
+/// [`Applied::address`].
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateAttachment {
     #[prost(string, tag = "1")]
@@ -554,7 +565,8 @@ pub struct Applied {
     pub address: Option<Address>,
 }
 
-/// The reason why a command was rejected without changing anything. `message` is Swarm's text, without the `rpc error: ...` prefix.
+/// The reason why a command was rejected without changing anything. `message` is Swarm's text, without the
+/// `rpc error: ...` prefix.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Rejection {
     #[prost(enumeration = "Code", tag = "1")]
@@ -563,7 +575,8 @@ pub struct Rejection {
     pub message: String,
 }
 
-/// gRPC status codes that the control API uses (the API maps them to HTTP as moby daemon/server/httpstatus does).
+/// gRPC status codes that the control API uses (the API maps them to HTTP as moby daemon/server/httpstatus
+/// does).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum Code {

@@ -1,5 +1,6 @@
-//! The container options of a service, such as environment, mounts and health check. Both the API and the storage use these types. Add
-//! new options here first. Resources, restart policy and placement are in `spec.rs`.
+//! The container options of a service, such as environment, mounts and health check. Both the API and the
+//! storage use these types. Add new options here first. Resources, restart policy and placement are in
+//! `spec.rs`.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
@@ -100,7 +101,8 @@ pub struct ContainerSpec {
     #[prost(int64, tag = "28")]
     #[serde(skip_serializing_if = "is_empty")]
     pub oom_score_adj: i64,
-    /// The `X-Registry-Auth` header of the create or update request (PullOptions in swarmkit). The API never returns it.
+    /// The `X-Registry-Auth` header of the create or update request (PullOptions in swarmkit). The API never
+    /// returns it.
     #[prost(string, optional, tag = "29")]
     #[serde(skip)]
     pub registry_auth: Option<String>,
@@ -110,7 +112,8 @@ pub struct ContainerSpec {
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Privileges {
-    /// This option is for Windows containers, so it is always absent. The API returns it as `null`, as Swarm does.
+    /// This option is for Windows containers, so it is always absent. The API returns it as `null`, as Swarm
+    /// does.
     #[prost(message, optional, tag = "1")]
     pub credential_spec: Option<CredentialSpec>,
     #[prost(message, optional, tag = "2")]
@@ -377,7 +380,8 @@ pub struct Driver {
     pub options: Labels,
 }
 
-/// Mirrors `HealthConfig` in moby api/types/container. A field that is zero or empty takes the image's value, or else the Engine's default.
+/// Mirrors `HealthConfig` in moby api/types/container. A field that is zero or empty takes the image's value,
+/// or else the Engine's default.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct HealthConfig {

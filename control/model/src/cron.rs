@@ -1,6 +1,6 @@
-//! The state that managers store for each service that has a cron schedule. This state records the scheduled times that were handled,
-//! and the results of the last runs. This file also defines the command that starts or ends a run. `control/orchestrator/src/cron.rs` interprets the
-//! labels.
+//! The state that managers store for each service that has a cron schedule. This state records the scheduled
+//! times that were handled, and the results of the last runs. This file also defines the command that starts
+//! or ends a run. `control/orchestrator/src/cron.rs` interprets the labels.
 
 use prost::{Enumeration, Message};
 
@@ -10,7 +10,8 @@ use crate::time::Timestamp;
 /// The cron state of a service. Only services with a schedule have one.
 #[derive(Clone, PartialEq, Message)]
 pub struct CronStatus {
-    /// The latest scheduled time that was handled. Neither this time nor an earlier one is ever handled again. Initially, this is the time at which the schedule took effect.
+    /// The latest scheduled time that was handled. Neither this time nor an earlier one is ever handled
+    /// again. Initially, this is the time at which the schedule took effect.
     #[prost(int64, tag = "1")]
     pub last_handled: Timestamp,
     /// The recent runs, oldest first.
@@ -86,7 +87,8 @@ pub struct RunService {
     /// The run's new state. RUNNING starts a run.
     #[prost(enumeration = "RunState", tag = "2")]
     pub state: i32,
-    /// The scheduled time to handle, which must be later than all handled times. 0 for a manually started run.
+    /// The scheduled time to handle, which must be later than all handled times. 0 for a manually started
+    /// run.
     #[prost(int64, tag = "3")]
     pub tick: Timestamp,
     /// For a series of scheduled times without a run, the first of these times.

@@ -1,4 +1,6 @@
-//! Holds the tasks, networks and other objects that the managers assigned to this node. Rejects an update that is based on a different version of this set ("assignments apply to index"). Also decides when the node counts as ready after a join.
+//! Holds the tasks, networks and other objects that the managers assigned to this node. Rejects an update
+//! that is based on a different version of this set ("assignments apply to index"). Also decides when the
+//! node counts as ready after a join.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +21,8 @@ pub struct DesiredState {
     pub items: Arc<Assignments>,
     /// Raft index of the set; 0 before the first set.
     pub index: u64,
-    /// A COMPLETE set arrived in this session. Before that, nothing is deleted because it is missing from `items`.
+    /// A COMPLETE set arrived in this session. Before that, nothing is deleted because it is missing from
+    /// `items`.
     pub complete: bool,
 }
 

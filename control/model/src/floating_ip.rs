@@ -1,7 +1,8 @@
-//! The stored settings of a floating IP. They include the interface, the constraints, and the nodes that may hold the address or
-//! grant its lease. `control/orchestrator/src/plan/floating_ip.rs` chooses these nodes.
+//! The stored settings of a floating IP. They include the interface, the constraints, and the nodes that may
+//! hold the address or grant its lease. `control/orchestrator/src/plan/floating_ip.rs` chooses these nodes.
 //!
-//! A floating IP outlives the node that holds it. The active node is not stored: the nodes agree on it among themselves.
+//! A floating IP outlives the node that holds it. The active node is not stored: the nodes agree on it among
+//! themselves.
 
 use prost::Message;
 
@@ -41,7 +42,8 @@ pub struct FloatingIp {
     /// The indexes of the nodes that grant the lease by majority, in ascending order.
     #[prost(uint32, repeated, tag = "7")]
     pub observers: Vec<u32>,
-    /// The index of the node that a user moved the address to. The planner does not rebalance such an address. Reset to 0 when that node is no longer the first owner.
+    /// The index of the node that a user moved the address to. The planner does not rebalance such an
+    /// address. Reset to 0 when that node is no longer the first owner.
     #[prost(uint32, tag = "8")]
     pub moved_to: u32,
 }
@@ -60,7 +62,8 @@ pub struct RemoveFloatingIp {
     pub id: String,
 }
 
-/// The rankings that the leader has planned. A ranking whose precondition no longer holds is skipped, and the next round plans again.
+/// The rankings that the leader has planned. A ranking whose precondition no longer holds is skipped, and the
+/// next round plans again.
 #[derive(Clone, PartialEq, Message)]
 pub struct RankFloatingIps {
     #[prost(message, repeated, tag = "1")]

@@ -1,5 +1,6 @@
-//! The network flows that a node's eBPF programs report while `skep flows` runs. `GET /skep/flow` returns this node's flows, one
-//! [`Flow`] as JSON per line. `GET /skep/flows` returns the flows of all nodes. Other versions of Skep may send more or fewer fields.
+//! The network flows that a node's eBPF programs report while `skep flows` runs. `GET /skep/flow` returns
+//! this node's flows, one [`Flow`] as JSON per line. `GET /skep/flows` returns the flows of all nodes. Other
+//! versions of Skep may send more or fewer fields.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,8 @@ pub struct Flow {
     pub network: String,
     /// The drop reason, as `skep net drops` shows it. Empty if the packets were not dropped.
     pub dropped: String,
-    /// Whether nothing listens on the port of `to`. The counted packets are then the replies with which `to` refused the connection.
+    /// Whether nothing listens on the port of `to`. The counted packets are then the replies with which `to`
+    /// refused the connection.
     pub refused: bool,
     /// The number of packets, estimated from samples.
     pub packets: u64,

@@ -1,4 +1,5 @@
-//! The stored state of a service that was imported from Docker Swarm. `control/orchestrator/src/imported_services.rs` has the rules.
+//! The stored state of a service that was imported from Docker Swarm.
+//! `control/orchestrator/src/imported_services.rs` has the rules.
 
 use prost::Message;
 

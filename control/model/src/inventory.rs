@@ -1,4 +1,5 @@
-//! A node's report of its volumes and free disk space, for `skep volume ls` and `skep volume move`. The report is sent as JSON, and never stored. `agent/volume/src/local/inventory.rs` produces it.
+//! A node's report of its volumes and free disk space, for `skep volume ls` and `skep volume move`. The
+//! report is sent as JSON, and never stored. `agent/volume/src/local/inventory.rs` produces it.
 
 use std::collections::BTreeMap;
 

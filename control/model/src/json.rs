@@ -1,4 +1,6 @@
-//! Helpers for the API's JSON format. They omit empty fields, write enums as strings such as `on-failure`, and encode data as base64. Unknown enum strings and invalid base64 are errors. `control/api/src/core/json.rs` parses the JSON of requests.
+//! Helpers for the API's JSON format. They omit empty fields, write enums as strings such as `on-failure`,
+//! and encode data as base64. Unknown enum strings and invalid base64 are errors.
+//! `control/api/src/core/json.rs` parses the JSON of requests.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -46,7 +48,8 @@ pub trait StringEnum: Copy + Default + PartialEq + Into<i32> + TryFrom<i32> + 's
     }
 }
 
-/// Serializes an enum that prost stores as a number as a string. Use it with `#[serde(with = "AsString::<T>")]`.
+/// Serializes an enum that prost stores as a number as a string. Use it with
+/// `#[serde(with = "AsString::<T>")]`.
 pub struct AsString<W>(PhantomData<W>);
 
 impl<W: StringEnum> AsString<W> {

@@ -1,5 +1,5 @@
-//! The options of `docker network create`, such as the driver, the subnets and `--internal`. Both the API and the storage use these
-//! types. This file also names the driver options for MTU and VNI.
+//! The options of `docker network create`, such as the driver, the subnets and `--internal`. Both the API and
+//! the storage use these types. This file also names the driver options for MTU and VNI.
 //!
 //! Docker's equivalent is the body of `/networks/create` (`CreateRequest` in moby api/types/network).
 
@@ -10,11 +10,14 @@ use crate::json::{Labels, is_empty};
 
 /// The driver of networks that connect the nodes.
 pub const OVERLAY: &str = "overlay";
-/// Driver option: the MTU between the nodes. A container's packet must fit in it together with the outer headers.
+/// Driver option: the MTU between the nodes. A container's packet must fit in it together with the outer
+/// headers.
 pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
-/// Driver option: the endpoint gets no default route, because the container already has one through a node-local network.
+/// Driver option: the endpoint gets no default route, because the container already has one through a
+/// node-local network.
 pub const NO_GATEWAY_OPTION: &str = "com.docker.skep.no-gateway";
-/// The name of the Docker network, and usually of the interface, that connects a host to its containers on overlay networks.
+/// The name of the Docker network, and usually of the interface, that connects a host to its containers on
+/// overlay networks.
 pub const GWBRIDGE: &str = "docker_gwbridge";
 /// Driver option with the network's VNI, as in Swarm's overlay driver.
 pub const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
@@ -72,7 +75,8 @@ pub struct Ipam {
     pub configs: Vec<IpamConfig>,
 }
 
-/// The address settings of one subnet, as the user wrote them. They are validated when the network is created.
+/// The address settings of one subnet, as the user wrote them. They are validated when the network is
+/// created.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct IpamConfig {
@@ -85,7 +89,8 @@ pub struct IpamConfig {
     #[prost(string, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub gateway: String,
-    /// The addresses of the subnet that the swarm never allocates (`--aux-address`). Their names are informational only.
+    /// The addresses of the subnet that the swarm never allocates (`--aux-address`). Their names are
+    /// informational only.
     #[prost(btree_map = "string, string", tag = "4")]
     #[serde(
         rename = "AuxiliaryAddresses",
@@ -104,7 +109,8 @@ impl IpamConfig {
 }
 
 impl NetworkSpec {
-    /// Whether each node creates its own network of this name, with a driver such as `macvlan` or `bridge`. The node's Engine then allocates the addresses, and the swarm allocates nothing.
+    /// Whether each node creates its own network of this name, with a driver such as `macvlan` or `bridge`.
+    /// The node's Engine then allocates the addresses, and the swarm allocates nothing.
     pub fn is_node_local(&self) -> bool {
         !matches!(self.driver.as_str(), "" | OVERLAY)
     }

@@ -1,5 +1,6 @@
-//! The data that managers store about the swarm, nodes, services, tasks, networks and plain containers. Examples are the states of
-//! nodes and tasks, allocated ports, and each node's report about itself. The options that users set are in `spec.rs`.
+//! The data that managers store about the swarm, nodes, services, tasks, networks and plain containers.
+//! Examples are the states of nodes and tasks, allocated ports, and each node's report about itself. The
+//! options that users set are in `spec.rs`.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,8 @@ use crate::shared::Shared;
 use crate::time::Timestamp;
 use crate::update::UpdateProgress;
 
-/// The version and times of a record. The version is the Raft index of the last write. The times come from commands.
+/// The version and times of a record. The version is the Raft index of the last write. The times come from
+/// commands.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Meta {
     #[prost(uint64, tag = "1")]
@@ -85,7 +87,8 @@ pub struct Cluster {
     /// The details of the restore, if the swarm was restored from one manager's data.
     #[prost(message, optional, tag = "19")]
     pub restored: Option<RestoreInfo>,
-    /// A counter that increases whenever a manager continues without the other managers. See [`super::trust::LogPosition`].
+    /// A counter that increases whenever a manager continues without the other managers. See
+    /// [`super::trust::LogPosition`].
     #[prost(uint64, tag = "20")]
     pub generation: u64,
     /// The tokens of `skep swarm token`, in addition to `worker_token` and `manager_token`.
@@ -112,7 +115,8 @@ pub struct RestoreInfo {
     pub last_change_at: Timestamp,
 }
 
-/// The new root, which replaces the old root once it has signed every node's certificate (swarmkit api/types.proto RootRotation).
+/// The new root, which replaces the old root once it has signed every node's certificate (swarmkit
+/// api/types.proto RootRotation).
 #[derive(Clone, PartialEq, Message)]
 pub struct RootRotation {
     /// The new root certificate in PEM form.
@@ -121,7 +125,8 @@ pub struct RootRotation {
     /// The new root's private key in PEM form.
     #[prost(string, tag = "2")]
     pub ca_key: String,
-    /// The new root's key signed by the old root, in PEM. With this, a node that trusts only the old root can verify new certificates.
+    /// The new root's key signed by the old root, in PEM. With this, a node that trusts only the old root can
+    /// verify new certificates.
     #[prost(string, tag = "3")]
     pub cross_signed: String,
 }
@@ -173,13 +178,15 @@ pub struct Node {
     /// SHA-256 of the public key in the node's latest certificate.
     #[prost(bytes = "vec", tag = "17")]
     pub key: Vec<u8>,
-    /// SHA-256 of the public key in the node's previous certificate. The node still uses that certificate if the latest never arrived.
+    /// SHA-256 of the public key in the node's previous certificate. The node still uses that certificate if
+    /// the latest never arrived.
     #[prost(bytes = "vec", tag = "18")]
     pub previous_key: Vec<u8>,
     /// Whether the node has announced that it is leaving the swarm permanently.
     #[prost(bool, tag = "19")]
     pub has_left: bool,
-    /// How far the node's clock is ahead of most other clocks, in seconds. Negative if the clock is behind, 0 if it is about right.
+    /// How far the node's clock is ahead of most other clocks, in seconds. Negative if the clock is behind, 0
+    /// if it is about right.
     #[prost(int64, tag = "20")]
     pub clock_ahead_s: i64,
     /// The node has had a session with a leader. A node that never opens a session is removed after a while.
@@ -191,7 +198,8 @@ pub struct Node {
     /// Whether overlay networking fails between this node and most of the nodes that it probes.
     #[prost(bool, tag = "23")]
     pub is_isolated: bool,
-    /// For an imported node, its role in the original Docker swarm. Cleared once its host has joined and opened a session.
+    /// For an imported node, its role in the original Docker swarm. Cleared once its host has joined and
+    /// opened a session.
     #[prost(enumeration = "Role", optional, tag = "24")]
     pub imported_role: Option<i32>,
 }
@@ -233,7 +241,8 @@ pub struct NodeDescription {
     /// The Engine's plugins as `Type/Name` pairs, such as `Network/bridge`.
     #[prost(string, repeated, tag = "7")]
     pub plugins: Vec<String>,
-    /// Whether packets with another node's source address arrive at this node. Mode `dsr` of published ports needs that.
+    /// Whether packets with another node's source address arrive at this node. Mode `dsr` of published ports
+    /// needs that.
     #[prost(enumeration = "Dsr", tag = "8")]
     pub dsr: i32,
     /// A user-facing description of the `dsr` test's result. Empty until there is a result.
@@ -242,19 +251,22 @@ pub struct NodeDescription {
     /// The generic resources in the Engine's configuration.
     #[prost(message, repeated, tag = "10")]
     pub generic: Vec<GenericResource>,
-    /// The largest IP packet, in bytes, that the node can receive through a tunnel without fragmentation. 0 if unknown.
+    /// The largest IP packet, in bytes, that the node can receive through a tunnel without fragmentation. 0
+    /// if unknown.
     #[prost(uint32, tag = "11")]
     pub mtu: u32,
     /// The public keys with which other nodes encrypt packets for this node.
     #[prost(message, repeated, tag = "12")]
     pub tunnel_keys: Vec<TunnelKey>,
-    /// The networks that the node reaches without the swarm, in CIDR notation. Automatically chosen subnets avoid these networks.
+    /// The networks that the node reaches without the swarm, in CIDR notation. Automatically chosen subnets
+    /// avoid these networks.
     #[prost(string, repeated, tag = "13")]
     pub local_networks: Vec<String>,
     /// The state of the node's floating IPs at the cloud provider. Absent if the node has no ingress hook.
     #[prost(message, optional, tag = "14")]
     pub provider: Option<ProviderReport>,
-    /// The address of the node's interface if its data path address is behind one-to-one NAT. Empty otherwise.
+    /// The address of the node's interface if its data path address is behind one-to-one NAT. Empty
+    /// otherwise.
     #[prost(string, tag = "15")]
     pub local_address: String,
 }
@@ -262,7 +274,8 @@ pub struct NodeDescription {
 /// A node's public WireGuard key. A node has two keys while a new key replaces the old key.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TunnelKey {
-    /// The key's slot, 0 or 1. Each key pair has its own device, whose address and port are derived from the slot.
+    /// The key's slot, 0 or 1. Each key pair has its own device, whose address and port are derived from the
+    /// slot.
     #[prost(uint32, tag = "1")]
     pub slot: u32,
     /// The 32-byte public key.
@@ -293,10 +306,12 @@ pub struct Service {
     /// The allocated ports. Where the spec has the published port 0, this list has the chosen port.
     #[prost(message, repeated, tag = "5")]
     pub ports: Vec<PortConfig>,
-    /// In VIP mode, one address for each network and address family. The ingress network counts if the mesh publishes a port.
+    /// In VIP mode, one address for each network and address family. The ingress network counts if the mesh
+    /// publishes a port.
     #[prost(message, repeated, tag = "6")]
     pub vips: Vec<VirtualIp>,
-    /// The parameters for computing the load-balancing rows of the published ports. They never change after the service is created.
+    /// The parameters for computing the load-balancing rows of the published ports. They never change after
+    /// the service is created.
     #[prost(message, required, tag = "7")]
     pub rows: RowsSpec,
     /// Raft index of the last change of `spec` (swarmkit's SpecVersion).
@@ -316,7 +331,8 @@ pub struct Service {
     /// The cron state, while the service has a schedule. Such a service also has a `job`, whatever its mode.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
-    /// The names in the service's route labels that have resolved inside its stack. See `control/orchestrator/src/gateway/bindings.rs`.
+    /// The names in the service's route labels that have resolved inside its stack. See
+    /// `control/orchestrator/src/gateway/bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
     /// The import state, if the service was imported from Docker Swarm.
@@ -344,7 +360,8 @@ pub enum RouteNameKind {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct UpdateStatus {
-    /// One of `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` and `rollback_completed`.
+    /// One of `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` and
+    /// `rollback_completed`.
     #[prost(string, tag = "1")]
     pub state: String,
     #[prost(int64, optional, tag = "2")]
@@ -355,7 +372,8 @@ pub struct UpdateStatus {
     pub message: String,
 }
 
-/// How many times a job has run. Every update of the service runs the job again, unless the service has a schedule.
+/// How many times a job has run. Every update of the service runs the job again, unless the service has a
+/// schedule.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct JobStatus {
     /// The number of the current run, starting at 0.
@@ -406,7 +424,8 @@ pub struct Task {
     /// Only managers write the desired state.
     #[prost(enumeration = "TaskState", tag = "9")]
     pub desired_state: i32,
-    /// The observed status, which the node writes once the task is assigned to it. The state only moves forward.
+    /// The observed status, which the node writes once the task is assigned to it. The state only moves
+    /// forward.
     #[prost(message, required, tag = "10")]
     pub status: TaskStatus,
     #[prost(message, repeated, tag = "11")]
@@ -414,19 +433,23 @@ pub struct Task {
     /// The ports of the service's endpoint when the task was created.
     #[prost(message, repeated, tag = "12")]
     pub ports: Vec<PortConfig>,
-    /// The Raft index at which the task was removed from the datapath tables, because its desired state went above RUNNING. 0 until then.
+    /// The Raft index at which the task was removed from the datapath tables, because its desired state went
+    /// above RUNNING. 0 until then.
     #[prost(uint64, tag = "13")]
     pub withdrawn_at: u64,
-    /// The service's endpoint mode and ports when the task was created. If they change, the task becomes dirty.
+    /// The service's endpoint mode and ports when the task was created. If they change, the task becomes
+    /// dirty.
     #[prost(message, optional, tag = "14")]
     pub endpoint: Option<EndpointSpec>,
-    /// The earliest time of a delayed restart, at which the desired state changes from READY to RUNNING. 0 if there is no delay.
+    /// The earliest time of a delayed restart, at which the desired state changes from READY to RUNNING. 0 if
+    /// there is no delay.
     #[prost(int64, tag = "15")]
     pub start_not_before: Timestamp,
     /// The [`UpdateProgress::number`] of the update that watches this task for failure. 0 if no update does.
     #[prost(uint64, tag = "16")]
     pub update: u64,
-    /// When the managers learned that the task is running; 0 until then. An update's monitoring period starts at this time.
+    /// When the managers learned that the task is running; 0 until then. An update's monitoring period starts
+    /// at this time.
     #[prost(int64, tag = "17")]
     pub ran_at: Timestamp,
     /// When the managers learned that the task ended or became unhealthy although it should run; 0 otherwise.
@@ -435,7 +458,8 @@ pub struct Task {
     /// When the managers decided that the task should stop; 0 until then.
     #[prost(int64, tag = "19")]
     pub stop_requested_at: Timestamp,
-    /// The iteration of the job that the task belongs to. Such a task has the desired state COMPLETE instead of RUNNING.
+    /// The iteration of the job that the task belongs to. Such a task has the desired state COMPLETE instead
+    /// of RUNNING.
     #[prost(uint64, optional, tag = "20")]
     pub job_iteration: Option<u64>,
     /// The task was created for the node `node_id`, cannot run elsewhere, and has no slot.
@@ -444,8 +468,8 @@ pub struct Task {
     /// The node's generic resources that the scheduler assigned to the task.
     #[prost(message, repeated, tag = "22")]
     pub generic: Vec<GenericResource>,
-    /// The state that the task had when the constraint enforcer rejected it. 0 if the task was not rejected, or once its node reports
-    /// that the task has ended.
+    /// The state that the task had when the constraint enforcer rejected it. 0 if the task was not rejected,
+    /// or once its node reports that the task has ended.
     #[prost(int32, tag = "23")]
     pub evicted_from: i32,
     /// The node that has the data of the slot's local volumes; empty if there are none.
@@ -457,18 +481,21 @@ pub struct Task {
     /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
-    /// For a task of an imported service, the end of the start-up period as of the time the task was assigned. 0 for all other tasks.
+    /// For a task of an imported service, the end of the start-up period as of the time the task was
+    /// assigned. 0 for all other tasks.
     #[prost(int64, tag = "35")]
     pub startup_until: Timestamp,
     /// Whether the task's data was moved from the node where the task ran to `volume_node`.
     #[prost(bool, tag = "40")]
     pub is_data_moved: bool,
-    /// Whether the node found that the task's volumes store their data elsewhere, although they look local in the spec.
+    /// Whether the node found that the task's volumes store their data elsewhere, although they look local in
+    /// the spec.
     #[prost(bool, tag = "41")]
     pub is_data_elsewhere: bool,
 }
 
-/// Mirrors `TaskState` in swarmkit api/types.proto. The gaps in the numbering allow new states. An observed state only ever increases.
+/// Mirrors `TaskState` in swarmkit api/types.proto. The gaps in the numbering allow new states. An observed
+/// state only ever increases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum TaskState {
@@ -523,13 +550,15 @@ pub struct TaskStatus {
     /// The host-mode ports that were actually bound.
     #[prost(message, repeated, tag = "6")]
     pub ports: Vec<PortConfig>,
-    /// The task runs, but its health check has failed. The task is being stopped, and gets no new connections.
+    /// The task runs, but its health check has failed. The task is being stopped, and gets no new
+    /// connections.
     #[prost(bool, tag = "7")]
     pub unhealthy: bool,
     /// See [`Task::is_data_elsewhere`]. This field is set only in a node's report.
     #[prost(bool, tag = "8")]
     pub is_data_elsewhere: bool,
-    /// The task is STARTING and has no health check, so its names already resolve. Only the node knows whether the image has a check.
+    /// The task is STARTING and has no health check, so its names already resolve. Only the node knows
+    /// whether the image has a check.
     #[prost(bool, tag = "9")]
     pub resolves_early: bool,
 }
@@ -570,7 +599,8 @@ pub struct Network {
     pub ipam: Vec<IpamConfig>,
 }
 
-/// The attachment of a plain container (`docker run --network`) to an attachable network. It lasts until the container is removed.
+/// The attachment of a plain container (`docker run --network`) to an attachable network. It lasts until the
+/// container is removed.
 #[derive(Clone, PartialEq, Message)]
 pub struct Attachment {
     #[prost(string, tag = "1")]
@@ -581,7 +611,8 @@ pub struct Attachment {
     pub node_id: String,
     #[prost(message, required, tag = "4")]
     pub network: NetworkAttachment,
-    /// The Engine's id of the container. Empty from the reservation of the address until the container is created.
+    /// The Engine's id of the container. Empty from the reservation of the address until the container is
+    /// created.
     #[prost(string, tag = "5")]
     pub container_id: String,
     /// The container's name, host name and aliases, which resolve on the network.

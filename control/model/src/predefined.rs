@@ -1,5 +1,5 @@
-//! The networks `host` and `bridge`, which every node has and services can use (`--network host`). They are not stored: their
-//! ids are the same in every swarm, and nothing is allocated for them.
+//! The networks `host` and `bridge`, which every node has and services can use (`--network host`). They are
+//! not stored: their ids are the same in every swarm, and nothing is allocated for them.
 //!
 //! Docker's equivalent is `PredefinedNetworks` in moby daemon/libnetwork/cnmallocator.
 

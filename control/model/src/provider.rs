@@ -1,4 +1,5 @@
-//! The state of floating IPs at the cloud provider. Active nodes report it in their description, and the managers forward it to all nodes.
+//! The state of floating IPs at the cloud provider. Active nodes report it in their description, and the
+//! managers forward it to all nodes.
 
 use std::collections::BTreeMap;
 

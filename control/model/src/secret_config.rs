@@ -1,5 +1,6 @@
-//! The stored form of secrets and configs, which together are called payloads. `secret_config/references.rs` defines how a service refers to
-//! them. `control/orchestrator/src/secret_config.rs` limits their names and sizes.
+//! The stored form of secrets and configs, which together are called payloads. `secret_config/references.rs`
+//! defines how a service refers to them. `control/orchestrator/src/secret_config.rs` limits their names and
+//! sizes.
 
 use std::fmt;
 
@@ -119,7 +120,8 @@ pub fn payload_key(kind: PayloadKind, id: &str) -> String {
     format!("{}/{id}", kind.as_str())
 }
 
-/// Compares only the kind and id. The data of an id never changes, and assignments are compared on every change of the swarm.
+/// Compares only the kind and id. The data of an id never changes, and assignments are compared on every
+/// change of the swarm.
 impl PartialEq for PayloadAssignment {
     fn eq(&self, other: &PayloadAssignment) -> bool {
         (self.kind, &self.id) == (other.kind, &other.id)

@@ -1,4 +1,5 @@
-//! A copy-on-write wrapper for large fields of records, such as the spec of a task. It saves memory and copying, because the tasks of a service have equal specs, and each status change clones the task.
+//! A copy-on-write wrapper for large fields of records, such as the spec of a task. It saves memory and
+//! copying, because the tasks of a service have equal specs, and each status change clones the task.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -9,7 +10,8 @@ use prost::encoding::{DecodeContext, WireType};
 use prost::{DecodeError, Message};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Behaves like a `T`, and has the same protobuf and JSON forms. Clones share the value until one of them writes to it.
+/// Behaves like a `T`, and has the same protobuf and JSON forms. Clones share the value until one of them
+/// writes to it.
 #[derive(Clone, Default)]
 pub struct Shared<T>(Arc<Inner<T>>);
 

@@ -1,7 +1,10 @@
-//! The options of services and nodes, such as resources, placement, published ports and role. Both the API and the storage use these
-//! types. Container options are in `container.rs`, and update options are in `update.rs`.
+//! The options of services and nodes, such as resources, placement, published ports and role. Both the API
+//! and the storage use these types. Container options are in `container.rs`, and update options are in
+//! `update.rs`.
 //!
-//! The API returns the options exactly as it received them, without adding defaults. It omits empty fields wherever moby's Go structs omit them. Both rules matter because tools compare what they read with what they sent.
+//! The API returns the options exactly as it received them, without adding defaults. It omits empty fields
+//! wherever moby's Go structs omit them. Both rules matter because tools compare what they read with what
+//! they sent.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
@@ -273,7 +276,8 @@ pub struct PortConfig {
     #[prost(uint32, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub target_port: u32,
-    /// The published port. In a spec, 0 means that a port is chosen automatically (30000 to 32767 in ingress mode).
+    /// The published port. In a spec, 0 means that a port is chosen automatically (30000 to 32767 in ingress
+    /// mode).
     #[prost(uint32, tag = "4")]
     #[serde(skip_serializing_if = "is_empty")]
     pub published_port: u32,

@@ -1,4 +1,6 @@
-//! Resource usage statistics of a node and its tasks (`GET /skep/measure`). Each counter is cumulative since the start of the host or container. A client computes rates by comparing two responses. Other versions of Skep may send more or fewer fields.
+//! Resource usage statistics of a node and its tasks (`GET /skep/measure`). Each counter is cumulative since
+//! the start of the host or container. A client computes rates by comparing two responses. Other versions of
+//! Skep may send more or fewer fields.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +60,8 @@ pub struct DiskUsageStats {
     pub available: u64,
 }
 
-/// Sizes are in bytes, times in nanoseconds. A value is `None` if the kernel does not track it for the container.
+/// Sizes are in bytes, times in nanoseconds. A value is `None` if the kernel does not track it for the
+/// container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskUsageStats {

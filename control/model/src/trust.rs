@@ -1,9 +1,11 @@
-//! The list of managers that each node keeps. The list, like every certificate, records the log position at which it was created. `control/orchestrator/src/authorization.rs` uses these positions to decide which managers to accept.
+//! The list of managers that each node keeps. The list, like every certificate, records the log position at
+//! which it was created. `control/orchestrator/src/authorization.rs` uses these positions to decide which
+//! managers to accept.
 
 use prost::Message;
 
-/// A point in the history of a swarm. The generation is compared first, because `--force-new-cluster` may continue from an older log and
-/// reuse its indexes.
+/// A point in the history of a swarm. The generation is compared first, because `--force-new-cluster` may
+/// continue from an older log and reuse its indexes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct LogPosition {
     #[prost(uint64, tag = "1")]

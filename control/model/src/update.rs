@@ -1,5 +1,5 @@
-//! The options of updates and rollbacks, such as `--update-parallelism`, and the stored state of a running update.
-//! `control/orchestrator/src/plan/update.rs` carries out updates.
+//! The options of updates and rollbacks, such as `--update-parallelism`, and the stored state of a running
+//! update. `control/orchestrator/src/plan/update.rs` carries out updates.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::json::{AsString, StringEnum, is_empty};
 use crate::time::Nanos;
 
-/// A spec's `UpdateConfig` or `RollbackConfig` (moby api/types/swarm/service.go). The default is [`UpdateConfig::standard`].
+/// A spec's `UpdateConfig` or `RollbackConfig` (moby api/types/swarm/service.go). The default is
+/// [`UpdateConfig::standard`].
 #[derive(Clone, Copy, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UpdateConfig {
@@ -21,7 +22,8 @@ pub struct UpdateConfig {
     #[prost(enumeration = "FailureAction", tag = "3")]
     #[serde(with = "AsString::<FailureAction>")]
     pub failure_action: i32,
-    /// How long a new task is monitored after it starts running. A task that ends within this time counts as failed. 0 means 5 s.
+    /// How long a new task is monitored after it starts running. A task that ends within this time counts as
+    /// failed. 0 means 5 s.
     #[prost(int64, tag = "4")]
     #[serde(skip_serializing_if = "is_empty")]
     pub monitor: Nanos,

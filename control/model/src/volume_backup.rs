@@ -1,6 +1,8 @@
-//! The stored records of volume backups: the repository, and the jobs that nodes run. This file also defines the related commands and assignments. `control/orchestrator/src/volume/backups.rs` has the rules.
+//! The stored records of volume backups: the repository, and the jobs that nodes run. This file also defines
+//! the related commands and assignments. `control/orchestrator/src/volume/backups.rs` has the rules.
 //!
-//! A *volume* is the name of a local Docker volume, or the absolute path of a directory listed in the label `skep.volume.folders`.
+//! A *volume* is the name of a local Docker volume, or the absolute path of a directory listed in the label
+//! `skep.volume.folders`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +14,8 @@ use crate::json::StringEnum;
 use crate::time::{Nanos, Timestamp};
 use crate::volume_move::RecoveryPoint;
 
-/// The location and credentials of a restic repository. They must never appear in an API response, a log or the assignment cache.
+/// The location and credentials of a restic repository. They must never appear in an API response, a log or
+/// the assignment cache.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub struct RepositoryAssignment {
@@ -32,7 +35,8 @@ pub struct RepositoryAssignment {
     /// The root certificates for the S3 server in PEM form. If empty, each host uses its own.
     #[prost(string, tag = "6")]
     pub roots: String,
-    /// The key that encrypts the repository, as `restic cat masterkey` prints it. The swarm does not store the password.
+    /// The key that encrypts the repository, as `restic cat masterkey` prints it. The swarm does not store
+    /// the password.
     #[prost(string, tag = "7")]
     pub master_key: String,
     /// Empty unless the S3 key is temporary.
@@ -54,7 +58,8 @@ pub struct BackupRepository {
     /// The default schedule for services that do not set their own, or `off`.
     #[prost(string, tag = "2")]
     pub schedule: String,
-    /// The SHA-256 of a random password that Skep generated. Cleared once a user confirms that the password is stored elsewhere.
+    /// The SHA-256 of a random password that Skep generated. Cleared once a user confirms that the password
+    /// is stored elsewhere.
     #[prost(bytes = "vec", tag = "3")]
     pub unconfirmed_password: Vec<u8>,
     /// When this repository was set. `apply` fills in this field and the following ones.
@@ -95,7 +100,8 @@ impl StringEnum for VolumeJobKind {
 pub enum VolumeJobPhase {
     /// The job is queued, or is working while the tasks keep running.
     Working = 0,
-    /// A restore has its data ready. The tasks stop, and the node then swaps the data. Only the node ends this phase.
+    /// A restore has its data ready. The tasks stop, and the node then swaps the data. Only the node ends
+    /// this phase.
     Swapping = 1,
     Done = 2,
     Failed = 3,
@@ -168,7 +174,8 @@ pub struct VolumeJobStatus {
     /// Why the job failed, or why a swap cannot proceed yet.
     #[prost(string, tag = "3")]
     pub error: String,
-    /// The id of the backup that the job has stored. A job can store a backup and still fail, because its dump failed.
+    /// The id of the backup that the job has stored. A job can store a backup and still fail, because its
+    /// dump failed.
     #[prost(string, tag = "4")]
     pub backup: String,
 }
@@ -226,7 +233,8 @@ pub struct VolumeJobAssignment {
     /// The value of the label `skep.volume.pause`, or 0. Used by backup jobs.
     #[prost(int64, tag = "5")]
     pub max_pause: Nanos,
-    /// Whether a restore job may swap the data: all tasks that use the volumes have stopped, and no new task is assigned to this node.
+    /// Whether a restore job may swap the data: all tasks that use the volumes have stopped, and no new task
+    /// is assigned to this node.
     #[prost(bool, tag = "6")]
     pub may_swap: bool,
 }

@@ -1,6 +1,8 @@
-//! The stored record of `skep volume move`, its commands, and the assignments of the two nodes. `control/orchestrator/src/plan/volume_moves.rs` describes the steps.
+//! The stored record of `skep volume move`, its commands, and the assignments of the two nodes.
+//! `control/orchestrator/src/plan/volume_moves.rs` describes the steps.
 //!
-//! A *volume* is the name of a local Docker volume, or the absolute path of a directory listed in the label `skep.volume.folders`.
+//! A *volume* is the name of a local Docker volume, or the absolute path of a directory listed in the label
+//! `skep.volume.folders`.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
@@ -84,7 +86,8 @@ pub struct VolumeMove {
     /// When the move was decided; 0 before that.
     #[prost(int64, tag = "12")]
     pub decided_at: Timestamp,
-    /// The recovery point to use in a failover, where the source is down and the data comes from the standby on the target.
+    /// The recovery point to use in a failover, where the source is down and the data comes from the standby
+    /// on the target.
     #[prost(message, optional, tag = "13")]
     pub recovery_point: Option<RecoveryPoint>,
 }
@@ -108,7 +111,8 @@ pub struct RecoveryPoint {
 /// The last status that the source or the target reported.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MoveStatus {
-    /// On the target: whether it accepts connections. On the source: whether so little data remains that the tasks may stop.
+    /// On the target: whether it accepts connections. On the source: whether so little data remains that the
+    /// tasks may stop.
     #[prost(bool, tag = "1")]
     pub is_ready: bool,
     /// The target's TCP port; 0 if the target can only be reached through a manager.
@@ -120,7 +124,8 @@ pub struct MoveStatus {
     /// Whether the move is decided and the node has cleaned up.
     #[prost(bool, tag = "4")]
     pub is_done: bool,
-    /// Before the move is decided, this is why the node aborts it. Afterwards, it is why the node cannot clean up yet.
+    /// Before the move is decided, this is why the node aborts it. Afterwards, it is why the node cannot
+    /// clean up yet.
     #[prost(string, tag = "5")]
     pub error: String,
     /// The volumes in which the node has retained data.
@@ -201,7 +206,8 @@ pub struct MoveAssignment {
     /// The images that the target pulls before the tasks stop.
     #[prost(message, repeated, tag = "8")]
     pub images: Vec<MoveImage>,
-    /// The bind mount sources that the target must check. Paths that are not moved must exist there. Moved paths must not traverse a symlink.
+    /// The bind mount sources that the target must check. Paths that are not moved must exist there. Moved
+    /// paths must not traverse a symlink.
     #[prost(string, repeated, tag = "9")]
     pub needed_paths: Vec<String>,
     /// In a failover, the id of the replication whose standby is on the target.

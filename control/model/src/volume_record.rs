@@ -1,21 +1,24 @@
-//! The identity of local volumes: the managers' record of each volume, the marker stored next to its data, and the related messages.
-//! `control/orchestrator/src/volume_data/records.rs` has the rules.
+//! The identity of local volumes: the managers' record of each volume, the marker stored next to its data,
+//! and the related messages. `control/orchestrator/src/volume_data/records.rs` has the rules.
 //!
-//! A volume's *name* is the name of a local Docker volume, or the absolute path of a directory listed in the label `skep.volume.folders`.
+//! A volume's *name* is the name of a local Docker volume, or the absolute path of a directory listed in the
+//! label `skep.volume.folders`.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// The record of one volume, independent of where its data is. Different volumes may share a name, but not on the same node.
+/// The record of one volume, independent of where its data is. Different volumes may share a name, but not on
+/// the same node.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeRecord {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]
     pub name: String,
-    /// A counter that increases whenever the data is moved or replaced. Only data of the current generation is valid.
+    /// A counter that increases whenever the data is moved or replaced. Only data of the current generation
+    /// is valid.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
     /// When the generation was issued.
@@ -33,16 +36,19 @@ pub struct VolumeRecord {
     /// The ids of the nodes that held the data earlier.
     #[prost(string, repeated, tag = "8")]
     pub previous_nodes: Vec<String>,
-    /// The slots that are scheduled with the volume, as `SERVICE.SLOT`. Entries outlive their services, so a redeployed stack finds its data.
+    /// The slots that are scheduled with the volume, as `SERVICE.SLOT`. Entries outlive their services, so a
+    /// redeployed stack finds its data.
     #[prost(string, repeated, tag = "9")]
     pub users: Vec<String>,
     /// Where the data of this generation comes from.
     #[prost(enumeration = "VolumeSource", tag = "10")]
     pub source: i32,
-    /// The generation that was lost, or 0. A node that still has that generation keeps it, and ignores `source`.
+    /// The generation that was lost, or 0. A node that still has that generation keeps it, and ignores
+    /// `source`.
     #[prost(uint64, tag = "11")]
     pub resumes: u64,
-    /// Whether the node has ever had the data of this generation. Until then, the volume may be assigned to another node.
+    /// Whether the node has ever had the data of this generation. Until then, the volume may be assigned to
+    /// another node.
     #[prost(bool, tag = "12")]
     pub is_established: bool,
     /// What the node last reported about this generation.
@@ -60,7 +66,8 @@ pub struct VolumeRecord {
     /// The error of the last backup job.
     #[prost(string, tag = "17")]
     pub backup_error: String,
-    /// The backup that this generation was automatically restored from. Cleared when a user confirms the data.
+    /// The backup that this generation was automatically restored from. Cleared when a user confirms the
+    /// data.
     #[prost(message, optional, tag = "18")]
     pub restored: Option<BackupRef>,
     /// The record comes from an older state of the swarm, so nodes may have newer generations.
@@ -98,7 +105,8 @@ impl VolumeRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum VolumeSource {
-    /// Use the existing data, unless it is another generation of this volume. If there is no data, start empty.
+    /// Use the existing data, unless it is another generation of this volume. If there is no data, start
+    /// empty.
     Adopt = 0,
     /// Use the existing data. The volume must exist.
     Existing = 1,
@@ -139,17 +147,20 @@ impl VolumeState {
     }
 }
 
-/// The identity of the data in a volume. The node stores it next to the data, outside the directory that containers mount.
+/// The identity of the data in a volume. The node stores it next to the data, outside the directory that
+/// containers mount.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub struct VolumeMarker {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The volume's name. A marker is valid only under this name, so a copy of the volume's directory is not mistaken for the volume.
+    /// The volume's name. A marker is valid only under this name, so a copy of the volume's directory is not
+    /// mistaken for the volume.
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// The data is at least as new as the backup with this [`BackupRef::number`]. A disk that was rolled back has a lower number.
+    /// The data is at least as new as the backup with this [`BackupRef::number`]. A disk that was rolled back
+    /// has a lower number.
     #[prost(uint64, tag = "4")]
     pub backup_number: u64,
     /// Whether this generation was restored from a backup.
@@ -197,7 +208,8 @@ impl BackupRef {
     }
 }
 
-/// The data that a node must have under a volume's name before it starts a task on the volume, or reads it for a backup, replication or move.
+/// The data that a node must have under a volume's name before it starts a task on the volume, or reads it
+/// for a backup, replication or move.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeAssignment {
     #[prost(message, required, tag = "1")]
@@ -216,7 +228,8 @@ pub struct VolumeAssignment {
     /// See [`VolumeRecord::users`]. Backups store this list.
     #[prost(string, repeated, tag = "6")]
     pub users: Vec<String>,
-    /// The state that the managers have recorded. The node keeps reporting until this matches the actual state.
+    /// The state that the managers have recorded. The node keeps reporting until this matches the actual
+    /// state.
     #[prost(enumeration = "VolumeState", tag = "7")]
     pub state: i32,
 }
@@ -257,7 +270,8 @@ pub struct VolumeStatus {
     pub state: i32,
 }
 
-/// A user's choice of which data a volume should have. It also applies to the other volumes that the same tasks use.
+/// A user's choice of which data a volume should have. It also applies to the other volumes that the same
+/// tasks use.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChooseVolume {
     #[prost(string, tag = "1")]
@@ -279,7 +293,8 @@ pub struct ChooseVolume {
     pub volumes: Vec<String>,
 }
 
-/// Imports the volumes of a lost swarm, and marks them as lost. Skips a volume if its id is known, or if its users already have a volume of that name.
+/// Imports the volumes of a lost swarm, and marks them as lost. Skips a volume if its id is known, or if its
+/// users already have a volume of that name.
 #[derive(Clone, PartialEq, Message)]
 pub struct ImportVolumes {
     /// `apply` reads `id`, `name`, `generation`, `hostname`, `users` and `backup`.

@@ -1,4 +1,5 @@
-//! The stored records of volume replication, and of the leases for automatic failover. This file also defines the related commands and assignments. `control/orchestrator/src/volume/replication.rs` has the rules.
+//! The stored records of volume replication, and of the leases for automatic failover. This file also defines
+//! the related commands and assignments. `control/orchestrator/src/volume/replication.rs` has the rules.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,10 +28,12 @@ pub struct VolumeReplication {
     pub interval: Nanos,
     #[prost(int64, tag = "6")]
     pub max_pause: Nanos,
-    /// When the standby's data is removed, unless the source is unavailable at that time. 0 while a task needs the replication.
+    /// When the standby's data is removed, unless the source is unavailable at that time. 0 while a task
+    /// needs the replication.
     #[prost(int64, tag = "7")]
     pub expires_at: Timestamp,
-    /// Whether the label `skep.volume.replication-nodes` no longer allows the standby node. The source then stops sending.
+    /// Whether the label `skep.volume.replication-nodes` no longer allows the standby node. The source then
+    /// stops sending.
     #[prost(bool, tag = "13")]
     pub is_forbidden: bool,
     /// `apply` fills in this field and the following ones.
@@ -40,10 +43,12 @@ pub struct VolumeReplication {
     pub source: ReplicationStatus,
     #[prost(message, required, tag = "10")]
     pub standby: ReplicationStatus,
-    /// The time between the two newest recovery points that the standby node has reported; 0 before the second.
+    /// The time between the two newest recovery points that the standby node has reported; 0 before the
+    /// second.
     #[prost(int64, tag = "11")]
     pub actual_interval: Nanos,
-    /// The recovery points in the standby node's history at which the data had changed, oldest first. The standby node may have more.
+    /// The recovery points in the standby node's history at which the data had changed, oldest first. The
+    /// standby node may have more.
     #[prost(int64, repeated, tag = "12")]
     pub recovery_points: Vec<Timestamp>,
 }
@@ -60,7 +65,8 @@ impl VolumeReplication {
     }
 }
 
-/// The last status that the source or the standby reported. Recovery points use the source's clock. The source reports only `error` and `is_relayed`.
+/// The last status that the source or the standby reported. Recovery points use the source's clock. The
+/// source reports only `error` and `is_relayed`.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicationStatus {
@@ -91,7 +97,8 @@ pub struct ReplicationStatus {
     pub history_bytes: u64,
 }
 
-/// A node's right to run the tasks that use certain volumes. Other nodes renew the lease. See `control/orchestrator/src/volume/replication/lease.rs`.
+/// A node's right to run the tasks that use certain volumes. Other nodes renew the lease. See
+/// `control/orchestrator/src/volume/replication/lease.rs`.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeLease {
     #[prost(message, required, tag = "1")]
@@ -113,7 +120,8 @@ pub struct VolumeLease {
     /// Whether a standby has taken over.
     #[prost(bool, tag = "7")]
     pub is_lost: bool,
-    /// An upper bound for the time when a voting witness last heard from the node. The tasks may have run until about then.
+    /// An upper bound for the time when a voting witness last heard from the node. The tasks may have run
+    /// until about then.
     #[prost(int64, tag = "8")]
     pub last_contact_at: Timestamp,
 }
@@ -141,10 +149,12 @@ pub struct LeaseTerms {
     pub epoch: u64,
     #[prost(string, repeated, tag = "3")]
     pub volumes: Vec<String>,
-    /// How long a witness must have had no contact with the node before it may vote (label `skep.volume.failover`).
+    /// How long a witness must have had no contact with the node before it may vote (label
+    /// `skep.volume.failover`).
     #[prost(int64, tag = "4")]
     pub after: Nanos,
-    /// The key that signs messages between the node and the witnesses. Each witness gets only its own key, so it cannot impersonate the others.
+    /// The key that signs messages between the node and the witnesses. Each witness gets only its own key, so
+    /// it cannot impersonate the others.
     #[prost(string, tag = "5")]
     pub key: String,
 }
@@ -189,7 +199,8 @@ pub struct ReportReplication {
     pub status: ReplicationStatus,
 }
 
-/// The lease's node sends this to confirm that it has armed the epoch. A witness sends it to vote against the epoch.
+/// The lease's node sends this to confirm that it has armed the epoch. A witness sends it to vote against the
+/// epoch.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportLease {
     #[prost(string, tag = "1")]
@@ -202,7 +213,8 @@ pub struct ReportLease {
     /// How long the witness has had no contact with the lease's node.
     #[prost(int64, tag = "4")]
     pub silence: Nanos,
-    /// The lease's node sets this, instead of arming the epoch, if the lease is expiring although the managers are reachable. This ends the lease.
+    /// The lease's node sets this, instead of arming the epoch, if the lease is expiring although the
+    /// managers are reachable. This ends the lease.
     #[prost(bool, tag = "5")]
     pub is_expiring: bool,
 }
@@ -225,7 +237,8 @@ pub struct ReplicationAssignment {
     pub interval: Nanos,
     #[prost(int64, tag = "7")]
     pub max_pause: Nanos,
-    /// Whether replication is paused because a failover needs the standby, a restore is changing the source's data, or the standby node is no longer allowed.
+    /// Whether replication is paused because a failover needs the standby, a restore is changing the source's
+    /// data, or the standby node is no longer allowed.
     #[prost(bool, tag = "8")]
     pub is_paused: bool,
 }

@@ -1,7 +1,8 @@
-//! Benchmarks the planners without a real cluster: `cargo run --release -p skep-swarm --example planner [-- --json]`.
+//! Benchmarks the planners without a real cluster: `cargo run --release -p skep-swarm --example planner [--
+//! --json]`.
 //!
-//! For each swarm size, the benchmark plans, applies and reports all tasks, as a leader and its nodes would. Then one task fails, one
-//! node goes down, and one service is updated, ten tasks at a time.
+//! For each swarm size, the benchmark plans, applies and reports all tasks, as a leader and its nodes would.
+//! Then one task fails, one node goes down, and one service is updated, ten tasks at a time.
 
 #![expect(clippy::disallowed_types, reason = "a measurement runs on real time")]
 

@@ -1,7 +1,8 @@
-//! Applies a change from the Raft log to the swarm's state, or refuses the change. `apply/` has one file for each kind of object.
+//! Applies a change from the Raft log to the swarm's state, or refuses the change. `apply/` has one file for
+//! each kind of object.
 //!
-//! Applying is deterministic, because the command carries the time, ids and seeds. A refused command changes only the Raft index,
-//! because each handler finishes its checks before it writes.
+//! Applying is deterministic, because the command carries the time, ids and seeds. A refused command changes
+//! only the Raft index, because each handler finishes its checks before it writes.
 
 mod attachment;
 mod cluster;
@@ -30,7 +31,8 @@ use crate::state::ClusterState;
 use context::{ApplyContext, ApplyResult};
 
 impl ClusterState {
-    /// Applies the log entry at `index`. A duplicate command changes nothing and gets the same response as the first attempt.
+    /// Applies the log entry at `index`. A duplicate command changes nothing and gets the same response as
+    /// the first attempt.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         self.index = index;
         if let Some(cached) = command
@@ -53,7 +55,8 @@ impl ClusterState {
         };
         let result = match &command.change {
             Some(change) => self.apply_change(at, change),
-            // An unknown command does not get here, because it makes the manager halt (`control/manager/src/raft/halt.rs`).
+            // An unknown command does not get here, because it makes the manager halt
+            // (`control/manager/src/raft/halt.rs`).
             None => Err(refuse(Code::Unimplemented, "the command is empty")),
         };
         match result {

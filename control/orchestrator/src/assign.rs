@@ -1,8 +1,12 @@
-//! Computes each node's assignments: the node's own tasks with their networks and secrets, the list of nodes, and all published ports. `control/model/src/assignment.rs` defines the messages. `in_tables` in `state.rs` decides when a task receives connections.
+//! Computes each node's assignments: the node's own tasks with their networks and secrets, the list of nodes,
+//! and all published ports. `control/model/src/assignment.rs` defines the messages. `in_tables` in `state.rs`
+//! decides when a task receives connections.
 //!
 //! Nodes receive nothing else from the state.
 //!
-//! [`assign`] defines the assignments of one node, and reads the whole state to do so. The leader serves thousands of nodes, so it uses a [`catalog::Catalog`], which must produce the same result. Add new kinds of assignments to `common_assignments` or `volume_assignments`, which both implementations share.
+//! [`assign`] defines the assignments of one node, and reads the whole state to do so. The leader serves
+//! thousands of nodes, so it uses a [`catalog::Catalog`], which must produce the same result. Add new kinds
+//! of assignments to `common_assignments` or `volume_assignments`, which both implementations share.
 
 pub mod catalog;
 mod dns_names;
@@ -24,21 +28,28 @@ use crate::volume_data::local::{self, is_live};
 use crate::volume_data::records;
 use crate::{authorization, floating_ip, gateway, metrics, rollout, root_ca, secret_config};
 
-/// Whether the task was withdrawn from DNS and load balancing but may still run. Such a task may be stopped once every reachable node
-/// has applied its assignments up to the Raft index `withdrawn_at`.
+/// Whether the task was withdrawn from DNS and load balancing but may still run. Such a task may be stopped
+/// once every reachable node has applied its assignments up to the Raft index `withdrawn_at`.
 pub fn is_withdrawn(task: &Task) -> bool {
     task.withdrawn_at != 0 && !has_ended(task)
 }
 
-/// Builds all assignments of a node. `released` holds the id of a stopping task once no node sends it new connections.
+/// Builds all assignments of a node. `released` holds the id of a stopping task once no node sends it new
+/// connections.
 ///
-/// - Every node gets the swarm, all nodes, all published services with their serving tasks, and all floating IPs. A node gets another node's WireGuard keys only if the two share an encrypted network.
-/// - A node gets the networks of its plain containers and unfinished tasks, including their services and endpoints. The ingress network has no such entries: it has no DNS names, and the published services already list its tasks.
-/// - A node gets its own tasks in full, including their secrets and configs. For an ended task, it gets only the id.
+/// - Every node gets the swarm, all nodes, all published services with their serving tasks, and all floating
+///   IPs. A node gets another node's WireGuard keys only if the two share an encrypted network.
+/// - A node gets the networks of its plain containers and unfinished tasks, including their services and
+///   endpoints. The ingress network has no such entries: it has no DNS names, and the published services
+///   already list its tasks.
+/// - A node gets its own tasks in full, including their secrets and configs. For an ended task, it gets only
+///   the id.
 /// - A node that runs a gateway task gets the routes, the certificates, and the responses to ACME challenges.
 /// - If the swarm has DNS zones, every node gets the data to answer queries for them.
-/// - Both nodes of a volume move or replication get their roles in it. So do the node of a lease and its witnesses.
-/// - A node gets the identities of its volumes, and its backup and restore jobs. It gets the repository's secrets only for these jobs.
+/// - Both nodes of a volume move or replication get their roles in it. So do the node of a lease and its
+///   witnesses.
+/// - A node gets the identities of its volumes, and its backup and restore jobs. It gets the repository's
+///   secrets only for these jobs.
 ///
 /// The result is empty if the node does not exist.
 pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Assignments {
@@ -99,7 +110,8 @@ fn common_assignments(state: &ClusterState) -> Assignments {
     items
 }
 
-/// A node's volume assignments. They may depend on anything in the state, so the leader builds them for each node and each state. This must be very cheap for a node that has none.
+/// A node's volume assignments. They may depend on anything in the state, so the leader builds them for each
+/// node and each state. This must be very cheap for a node that has none.
 fn volume_assignments(state: &ClusterState, node_id: &str) -> Assignments {
     let mut items = backups::assignments::assignments(state, node_id);
     items.extend([
@@ -203,7 +215,8 @@ fn with_keys(peer: &PeerAssignment, include_keys: bool) -> PeerAssignment {
 /// Nodes with the same value of this label reach each other at their local addresses.
 const SITE_LABEL: &str = "skep.network.site";
 
-/// Builds a node's peer assignment, including its WireGuard keys. [`with_keys`] removes them for nodes that do not need them.
+/// Builds a node's peer assignment, including its WireGuard keys. [`with_keys`] removes them for nodes that
+/// do not need them.
 fn peer_assignment(node: &Node) -> PeerAssignment {
     let description = node.description.as_ref();
     let underlay = if node.data_path_address.is_empty() {
@@ -225,8 +238,8 @@ fn peer_assignment(node: &Node) -> PeerAssignment {
     }
 }
 
-/// Whether the task is starting. Such a task is not yet behind a VIP. Other nodes must still know its address, or they would
-/// drop its first packets as forged.
+/// Whether the task is starting. Such a task is not yet behind a VIP. Other nodes must still know its
+/// address, or they would drop its first packets as forged.
 fn is_starting(state: &ClusterState, task: &Task) -> bool {
     let in_startup = (TaskState::Assigned as i32..TaskState::Running as i32).contains(&task.status.state);
     in_startup && is_wanted(task) && state.may_run(&task.node_id)
@@ -394,8 +407,8 @@ fn ended_task_assignment(task: &Task) -> Option<EndedTaskAssignment> {
     })
 }
 
-/// Describes a task for its node, unless the task has no node or has ended. An unwanted task that never received connections may be
-/// stopped at once (`released`).
+/// Describes a task for its node, unless the task has no node or has ended. An unwanted task that never
+/// received connections may be stopped at once (`released`).
 fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Option<TaskAssignment> {
     if !is_live(task) {
         return None;

@@ -1,17 +1,20 @@
-//! Decides which nodes may call which RPC methods of the managers, and which peers a node accepts as managers. `control/manager/proto/`
-//! lists the methods. Errors such as "the node was removed from the swarm" and "the node's certificate ended on ..." come from here.
+//! Decides which nodes may call which RPC methods of the managers, and which peers a node accepts as
+//! managers. `control/manager/proto/` lists the methods. Errors such as "the node was removed from the swarm"
+//! and "the node's certificate ended on ..." come from here.
 //!
-//! The replicated state decides what a caller may do. A certificate only proves which node is calling, because a demoted or removed
-//! node still has its certificate. There is one exception. If a manager is new or was offline, its state may not list the leader yet.
-//! The manager must still accept the leader, because only the leader can bring that state up to date. Every certificate therefore
-//! records the point in the swarm's history at which it was issued ([`Subject::since`]). A manager trusts an unknown manager only if
+//! The replicated state decides what a caller may do. A certificate only proves which node is calling,
+//! because a demoted or removed node still has its certificate. There is one exception. If a manager is new
+//! or was offline, its state may not list the leader yet. The manager must still accept the leader, because
+//! only the leader can bring that state up to date. Every certificate therefore records the point in the
+//! swarm's history at which it was issued ([`Subject::since`]). A manager trusts an unknown manager only if
 //! the caller's certificate is newer than the local state.
 //!
-//! Expiry is checked in only two cases, so that one wrong clock cannot cut nodes off. The first case is the exception above. The
-//! second case is a certificate that the node has since replaced. A stolen copy of an old disk therefore becomes useless once the
-//! certificate on that disk expires. A node's latest certificate stays valid while the node is in the state, so a swarm can restart
-//! after a year offline. Checking its expiry would gain little, because anybody with the key could renew the certificate. The drawback
-//! is that a discarded disk gives access to the swarm until somebody runs `docker node rm` for the disk's node.
+//! Expiry is checked in only two cases, so that one wrong clock cannot cut nodes off. The first case is the
+//! exception above. The second case is a certificate that the node has since replaced. A stolen copy of an
+//! old disk therefore becomes useless once the certificate on that disk expires. A node's latest certificate
+//! stays valid while the node is in the state, so a swarm can restart after a year offline. Checking its
+//! expiry would gain little, because anybody with the key could renew the certificate. The drawback is that a
+//! discarded disk gives access to the swarm until somebody runs `docker node rm` for the disk's node.
 
 use skep_model::*;
 
@@ -59,7 +62,8 @@ fn date(unix_s: i64) -> String {
 /// The inputs from which a manager decides whether to serve a caller.
 pub struct View<'a> {
     pub state: &'a ClusterState,
-    /// The list of managers that this node received when it became a manager. It is used until the local state has caught up.
+    /// The list of managers that this node received when it became a manager. It is used until the local
+    /// state has caught up.
     pub initial_roster: &'a Roster,
     /// Whether the caller is a Raft member, as far as this manager knows.
     pub is_member: bool,
@@ -74,7 +78,8 @@ pub fn log_position(state: &ClusterState) -> LogPosition {
     }
 }
 
-/// Lists the managers in the state. A demoted manager stays listed until it has left Raft, because it may still be the leader.
+/// Lists the managers in the state. A demoted manager stays listed until it has left Raft, because it may
+/// still be the leader.
 pub fn manager_ids(state: &ClusterState) -> Vec<ManagerId> {
     let managers = state.nodes.values().filter(|n| n.raft_id != 0 && !n.has_left);
     managers
@@ -92,8 +97,8 @@ pub fn roster(state: &ClusterState) -> Roster {
     }
 }
 
-/// Checks that a certificate belongs to a manager. A node may have become a manager after this list was made. That node is trusted
-/// until its certificate expires. `now` is in Unix seconds.
+/// Checks that a certificate belongs to a manager. A node may have become a manager after this list was made.
+/// That node is trusted until its certificate expires. `now` is in Unix seconds.
 pub fn check_manager(roster: &Roster, names: &CertClaims, now: i64) -> Result<(), Denied> {
     let subject = &names.subject;
     let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;
@@ -115,7 +120,8 @@ fn check_expiry(names: &CertClaims, now: i64) -> Result<(), Denied> {
 }
 
 impl View<'_> {
-    /// Checks that the caller may use a method that requires `access`. `names` must come from a certificate of this swarm.
+    /// Checks that the caller may use a method that requires `access`. `names` must come from a certificate
+    /// of this swarm.
     pub fn admit(&self, names: &CertClaims, access: Access) -> Result<(), Denied> {
         let is_newer_than_state = names.subject.since > log_position(self.state);
         let node = self.state.nodes.get(&names.subject.node_id);
@@ -143,7 +149,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns the highest access that the caller's certificate grants, or `None` if the caller is no longer in the swarm.
+    /// Returns the highest access that the caller's certificate grants, or `None` if the caller is no longer
+    /// in the swarm.
     pub fn highest_access(&self, names: &CertClaims) -> Option<Access> {
         let levels = [Access::Member, Access::Node, Access::LeavingNode];
         let served = levels.into_iter().find(|level| self.admit(names, *level).is_ok());
@@ -157,14 +164,15 @@ impl View<'_> {
         subject.raft_id != 0 && node.raft_id == subject.raft_id && (stays || self.is_member)
     }
 
-    /// Whether the certificate belongs to a host that `skep restore` has replaced. A restore gives the node a new Raft id in a new
-    /// generation. The lost host must not come back as the same node.
+    /// Whether the certificate belongs to a host that `skep restore` has replaced. A restore gives the node a
+    /// new Raft id in a new generation. The lost host must not come back as the same node.
     fn is_from_replaced_host(&self, node: &Node, subject: &Subject) -> bool {
         let is_older = subject.since.generation < log_position(self.state).generation;
         is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
     }
 
-    /// Accepts a certificate if it is the node's latest known certificate, if it is newer than this state, or if it has not expired.
+    /// Accepts a certificate if it is the node's latest known certificate, if it is newer than this state, or
+    /// if it has not expired.
     fn check_certificate(&self, node: &Node, names: &CertClaims) -> Result<(), Denied> {
         let is_last = names.key == node.key || names.key == node.previous_key;
         if !is_last && self.is_from_replaced_host(node, &names.subject) {

@@ -1,8 +1,9 @@
-//! After a migration from Docker Swarm, a node is "awaited" until its host joins. This module makes the join token that lets a host
-//! take over such a node, including the node's id, labels and role.
+//! After a migration from Docker Swarm, a node is "awaited" until its host joins. This module makes the join
+//! token that lets a host take over such a node, including the node's id, labels and role.
 //!
-//! Each awaited node has its own token, because labels decide which node gets which secrets, and a hostname proves nothing. The tokens
-//! are derived from the manager token, so they are not stored, and rotating the manager token replaces them all.
+//! Each awaited node has its own token, because labels decide which node gets which secrets, and a hostname
+//! proves nothing. The tokens are derived from the manager token, so they are not stored, and rotating the
+//! manager token replaces them all.
 
 use ring::hmac;
 use skep_model::id::object_id;
@@ -12,7 +13,8 @@ use skep_model::*;
 pub const STATUS_MESSAGE: &str =
     "the host has not joined since the move from Docker Swarm: `skep migrate status` shows how";
 
-/// Derives the join token with which a host takes over the migrated node `node_id`. The token looks like any other join token.
+/// Derives the join token with which a host takes over the migrated node `node_id`. The token looks like any
+/// other join token.
 pub fn join_token(manager_token: &str, node_id: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, manager_token.as_bytes());
     let mut secret = [0; 16];
@@ -21,8 +23,8 @@ pub fn join_token(manager_token: &str, node_id: &str) -> String {
     format!("{root}-{}", object_id(secret))
 }
 
-/// The role that a host gets by taking over this migrated node. `None` if the node awaits no host, or if a host is already taking over
-/// the node as a manager.
+/// The role that a host gets by taking over this migrated node. `None` if the node awaits no host, or if a
+/// host is already taking over the node as a manager.
 ///
 /// A node awaits its host until the first session opens, so the host can retry a failed join.
 pub fn claimable_role(node: &Node) -> Option<Role> {

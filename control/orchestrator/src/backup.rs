@@ -1,8 +1,10 @@
-//! Defines the file format and the encryption key of `skep backup`. Distinguishes a wrong key from a damaged file, and refuses a
-//! backup from a newer version of Skep. `restore.rs` adapts the state when a backup is restored.
+//! Defines the file format and the encryption key of `skep backup`. Distinguishes a wrong key from a damaged
+//! file, and refuses a backup from a newer version of Skep. `restore.rs` adapts the state when a backup is
+//! restored.
 //!
-//! A file consists of a header line, a nonce, the encrypted content, and the SHA-256 of these three parts. Later formats must keep
-//! `MAGIC` and the checksum. The key is stored as a swarm secret, so all managers use the same key, and autolock protects it.
+//! A file consists of a header line, a nonce, the encrypted content, and the SHA-256 of these three parts.
+//! Later formats must keep `MAGIC` and the checksum. The key is stored as a swarm secret, so all managers use
+//! the same key, and autolock protects it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -67,7 +69,8 @@ impl BackupKey {
         key.map(BackupKey::new).ok_or(BackupError::InvalidKey)
     }
 
-    /// Reads the backup key from the swarm's secret. Returns `None` before the first backup. Fails if the secret holds no valid key.
+    /// Reads the backup key from the swarm's secret. Returns `None` before the first backup. Fails if the
+    /// secret holds no valid key.
     pub fn from_state(state: &ClusterState) -> Result<Option<BackupKey>, BackupError> {
         let mut secrets = state.secrets.values();
         let secret = secrets.find(|secret| secret.spec.name == KEY_SECRET);
@@ -100,7 +103,8 @@ struct Content {
     created_at: Timestamp,
     #[prost(string, tag = "2")]
     node_id: String,
-    /// The feature level is stored outside of `state`, because an older version may be unable to decode `state`.
+    /// The feature level is stored outside of `state`, because an older version may be unable to decode
+    /// `state`.
     #[prost(uint32, tag = "3")]
     level: u32,
     #[prost(bytes = "vec", tag = "4")]
@@ -121,7 +125,8 @@ impl Backup {
         Ok(with_checksum([HEADER, &nonce, &sealed].concat()))
     }
 
-    /// Decrypts and parses a backup file. `newest` is the highest feature level that this version of Skep supports.
+    /// Decrypts and parses a backup file. `newest` is the highest feature level that this version of Skep
+    /// supports.
     pub fn open(file: &[u8], key: &BackupKey, newest: u32) -> Result<Backup, BackupError> {
         let (nonce, sealed) = check(file)?.split_first_chunk().ok_or(BackupError::Damaged)?;
         let plain = key.cipher().open(*nonce, HEADER, sealed);
@@ -139,7 +144,8 @@ impl Backup {
     }
 }
 
-/// Checks the header and checksum of a backup file. This check needs no key. Returns the nonce followed by the encrypted content.
+/// Checks the header and checksum of a backup file. This check needs no key. Returns the nonce followed by
+/// the encrypted content.
 pub fn check(file: &[u8]) -> Result<&[u8], BackupError> {
     if !file.starts_with(MAGIC) {
         return Err(BackupError::NotABackup);

@@ -1,8 +1,9 @@
-//! Refuses invalid requests before they are written to the Raft log. `validate.rs` checks services, `secret_config.rs` checks
-//! secrets and configs, and `check/` checks networks and floating IPs. `size_limits.rs` refuses what is too large.
+//! Refuses invalid requests before they are written to the Raft log. `validate.rs` checks services,
+//! `secret_config.rs` checks secrets and configs, and `check/` checks networks and floating IPs.
+//! `size_limits.rs` refuses what is too large.
 //!
-//! These checks need no state. They never run in `apply`, because a later version may have stricter checks. That version must still
-//! compute the same state from an old log as the other managers.
+//! These checks need no state. They never run in `apply`, because a later version may have stricter checks.
+//! That version must still compute the same state from an old log as the other managers.
 
 mod floating_ip;
 mod network;

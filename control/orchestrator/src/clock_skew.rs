@@ -1,5 +1,5 @@
-//! Handles nodes whose clocks differ. Decides which clock is wrong and which time the managers use. Also computes the difference that
-//! `docker node inspect` reports ("ahead of most others: set it").
+//! Handles nodes whose clocks differ. Decides which clock is wrong and which time the managers use. Also
+//! computes the difference that `docker node inspect` reports ("ahead of most others: set it").
 
 use skep_model::{Nanos, SECOND, Timestamp};
 
@@ -7,18 +7,19 @@ use skep_model::{Nanos, SECOND, Timestamp};
 const TOLERANCE: Nanos = 5 * SECOND;
 /// The smallest clock difference that is reported, in seconds.
 const SKEW_WARN_SECS: i64 = 60;
-/// The warning about a clock is cleared when the difference falls below this many seconds. The lower threshold prevents flapping.
+/// The warning about a clock is cleared when the difference falls below this many seconds. The lower
+/// threshold prevents flapping.
 const SKEW_CLEAR_SECS: i64 = 45;
 
-/// The median of the clocks. With an even number of clocks, the later of the two middle times wins. The reason is that an expired
-/// certificate does more harm than a certificate that lasts too long.
+/// The median of the clocks. With an even number of clocks, the later of the two middle times wins. The
+/// reason is that an expired certificate does more harm than a certificate that lasts too long.
 pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.sort_unstable();
     times.get(times.len() / 2).copied()
 }
 
-/// Returns the node's `own` time if it is close to `expected`, and otherwise returns `expected`. `expected` is the last median of all
-/// clocks, plus the time that has passed since then.
+/// Returns the node's `own` time if it is close to `expected`, and otherwise returns `expected`. `expected`
+/// is the last median of all clocks, plus the time that has passed since then.
 pub fn effective_time(own: Timestamp, expected: Timestamp) -> Timestamp {
     if own.abs_diff(expected) <= TOLERANCE.unsigned_abs() {
         own
@@ -27,8 +28,9 @@ pub fn effective_time(own: Timestamp, expected: Timestamp) -> Timestamp {
     }
 }
 
-/// Returns how far `own` is ahead of the median of the other clocks. A negative result means that `own` is behind. `clocks` must be
-/// sorted and include `own`. The result is 0 if `own` lies between the two middle values, or if there is no other clock.
+/// Returns how far `own` is ahead of the median of the other clocks. A negative result means that `own` is
+/// behind. `clocks` must be sorted and include `own`. The result is 0 if `own` lies between the two middle
+/// values, or if there is no other clock.
 pub fn skew(clocks: &[i64], own: i64) -> i64 {
     let position = clocks.partition_point(|clock| *clock < own);
     let other = |n: usize| clocks.get(n + usize::from(n >= position)).copied();
@@ -39,8 +41,9 @@ pub fn skew(clocks: &[i64], own: i64) -> i64 {
     }
 }
 
-/// Decides whether a node's stored clock difference needs an update. `recorded` is the stored value and `now` is the measured value,
-/// both in seconds. Returns the new value to store, or `None` to keep the old value. A value of 0 means that the clock is about right.
+/// Decides whether a node's stored clock difference needs an update. `recorded` is the stored value and `now`
+/// is the measured value, both in seconds. Returns the new value to store, or `None` to keep the old value. A
+/// value of 0 means that the clock is about right.
 pub fn skew_update(recorded: i64, now: i64) -> Option<i64> {
     let now = if now.abs() < SKEW_CLEAR_SECS || (recorded == 0 && now.abs() < SKEW_WARN_SECS) {
         0
@@ -52,7 +55,8 @@ pub fn skew_update(recorded: i64, now: i64) -> Option<i64> {
     has_changed.then_some(now)
 }
 
-/// Formats a clock difference as the end of a sentence that begins with "the clock is". Returns `None` if the difference is 0.
+/// Formats a clock difference as the end of a sentence that begins with "the clock is". Returns `None` if the
+/// difference is 0.
 pub fn format_skew(ahead_s: i64) -> Option<String> {
     let minutes = (ahead_s.unsigned_abs() + 30) / 60;
     let amount = match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
@@ -114,7 +118,8 @@ mod tests {
     }
 
     proptest! {
-        /// If only a minority of the clocks is wrong, the median stays within the range of the correct clocks.
+        /// If only a minority of the clocks is wrong, the median stays within the range of the correct
+        /// clocks.
         #[test]
         fn a_minority_changes_nothing(right in prop::collection::vec(-1000i64..1000, 1..6), wrong in prop::collection::vec(any::<i64>(), 0..5)) {
             prop_assume!(wrong.len() < right.len());

@@ -1,5 +1,6 @@
-//! Parses placement constraints (`--constraint node.role==manager`) and checks whether a node meets them. Returns the errors
-//! "key ... is invalid" and "constraint expected one operator". `scheduler/filter.rs` checks a task's other requirements.
+//! Parses placement constraints (`--constraint node.role==manager`) and checks whether a node meets them.
+//! Returns the errors "key ... is invalid" and "constraint expected one operator". `scheduler/filter.rs`
+//! checks a task's other requirements.
 //!
 //! In Swarm: swarmkit manager/constraint/constraint.go.
 
@@ -43,7 +44,8 @@ pub fn parse(text: &str) -> Result<Constraint, String> {
 /// The valid keys of constraints, for error messages.
 pub const KNOWN_KEYS: &str = "node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, node.labels.NAME and engine.labels.NAME";
 
-/// Parses one constraint and refuses unknown keys. Swarm accepts an unknown key, although no node can meet such a constraint.
+/// Parses one constraint and refuses unknown keys. Swarm accepts an unknown key, although no node can meet
+/// such a constraint.
 pub fn parse_known(text: &str) -> Result<Constraint, String> {
     let constraint = parse(text)?;
     if node_value(&constraint.key, &Node::default()).is_some() {
@@ -74,17 +76,20 @@ fn is_value(value: &str) -> bool {
         })
 }
 
-/// Parses all constraints, or returns `None` if any is invalid. Invalid constraints cannot be stored, and no node meets them.
+/// Parses all constraints, or returns `None` if any is invalid. Invalid constraints cannot be stored, and no
+/// node meets them.
 pub fn parse_all(texts: &[String]) -> Option<Vec<Constraint>> {
     texts.iter().map(|t| parse(t).ok()).collect()
 }
 
-/// Whether the node meets all constraints. A missing label counts as "". No node meets a constraint with an unknown key.
+/// Whether the node meets all constraints. A missing label counts as "". No node meets a constraint with an
+/// unknown key.
 pub fn all_met(constraints: &[Constraint], node: &Node) -> bool {
     constraints.iter().all(|c| c.is_met(node))
 }
 
-/// Returns the first constraint that the node does not meet, and the value that the node has for that constraint's key.
+/// Returns the first constraint that the node does not meet, and the value that the node has for that
+/// constraint's key.
 pub fn first_unmet<'a>(texts: &'a [String], node: &'a Node) -> Option<(&'a str, &'a str)> {
     let mut texts = texts.iter().map(|text| (text, parse(text)));
     let (text, constraint) = texts.find(|(_, parsed)| !parsed.as_ref().is_ok_and(|c| c.is_met(node)))?;
@@ -133,7 +138,8 @@ impl Constraint {
     }
 }
 
-/// Returns the node's value for a constraint key or preference key. A missing value gives "", and an unknown key gives `None`.
+/// Returns the node's value for a constraint key or preference key. A missing value gives "", and an unknown
+/// key gives `None`.
 pub fn node_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     let description = node.description.as_ref();
     let platform = description.and_then(|d| d.platform.as_ref());
@@ -148,8 +154,8 @@ pub fn node_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     }
 }
 
-/// The value of `node.labels.X` or `engine.labels.X`. Returns "" if the node has no such label, and `None` for any other key. The
-/// prefix is case-insensitive, but the label's name is case-sensitive.
+/// The value of `node.labels.X` or `engine.labels.X`. Returns "" if the node has no such label, and `None`
+/// for any other key. The prefix is case-insensitive, but the label's name is case-sensitive.
 fn label_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     let after = |prefix: &str| -> Option<&str> {
         let head = key.get(..prefix.len())?;

@@ -1,6 +1,6 @@
-//! Reads the `skep.cron.*` labels of scheduled services. After `skep cron on`, also reads swarm-cronjob's `swarm.cronjob.*` labels.
-//! Defines the default time zone, start deadline and history length. `cron_schedule.rs` computes when a schedule is due, and
-//! `plan/orchestrate/cron.rs` starts the runs.
+//! Reads the `skep.cron.*` labels of scheduled services. After `skep cron on`, also reads swarm-cronjob's
+//! `swarm.cronjob.*` labels. Defines the default time zone, start deadline and history length.
+//! `cron_schedule.rs` computes when a schedule is due, and `plan/orchestrate/cron.rs` starts the runs.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +12,8 @@ use crate::labels::{Entry, Scope, duration, entries};
 use crate::state::ClusterState;
 
 pub const SCHEDULE_LABEL: &str = "skep.cron.schedule";
-/// This label sets the time zone of a service's schedule. On the swarm, the same label sets the default for all services.
+/// This label sets the time zone of a service's schedule. On the swarm, the same label sets the default for
+/// all services.
 pub const TIMEZONE_LABEL: &str = "skep.cron.timezone";
 const CONCURRENCY_LABEL: &str = "skep.cron.concurrency";
 const DEADLINE_LABEL: &str = "skep.cron.deadline";
@@ -20,7 +21,8 @@ const HISTORY_LABEL: &str = "skep.cron.history";
 /// If the swarm has this label, Skep obeys the swarm-cronjob labels of services.
 pub const SWARM_CRONJOB_LABEL: &str = "skep.cron.swarm-cronjob";
 
-/// By default, a run may start at most this late. Without a limit, a nightly job could run at noon after an outage at night.
+/// By default, a run may start at most this late. Without a limit, a nightly job could run at noon after an
+/// outage at night.
 const DEFAULT_DEADLINE: Nanos = 3600 * 1_000_000_000;
 const DEFAULT_HISTORY: u32 = 20;
 
@@ -33,7 +35,8 @@ pub struct Settings {
     pub history: u32,
 }
 
-/// Returns a service's unparsed schedule and time zone, or `None` if the service has no schedule. `apply` reads no other cron label.
+/// Returns a service's unparsed schedule and time zone, or `None` if the service has no schedule. `apply`
+/// reads no other cron label.
 pub fn raw_schedule<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a str; 2]> {
     let text = |name: &str| labels.get(name).map(String::as_str);
     let zone = swarm.get(TIMEZONE_LABEL).map_or("", String::as_str);
@@ -71,7 +74,8 @@ pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
     };
     let schedule = Schedule::parse(text, zone).map_err(|error| format!("label {name}={text}: {error}"))?;
     if !is_own {
-        // Without `skip-running`, swarm-cronjob starts a run by updating the service. That update stops the tasks of the previous run.
+        // Without `skip-running`, swarm-cronjob starts a run by updating the service. That update stops the
+        // tasks of the previous run.
         let skips = labels.get("swarm.cronjob.skip-running");
         let concurrency = match skips.is_some_and(|text| is_true(text)) {
             true => Concurrency::Forbid,
@@ -100,7 +104,8 @@ pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
     })
 }
 
-/// Returns how many tasks one run of the service has, in total and at the same time. `None` means one task on each node.
+/// Returns how many tasks one run of the service has, in total and at the same time. `None` means one task on
+/// each node.
 pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
     let same = |count: u64| ReplicatedJob {
         max_concurrent: count,
@@ -112,7 +117,8 @@ pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
         Some(ServiceMode::Replicated(mode)) => mode.replicas,
         None => None,
     };
-    // Services written for swarm-cronjob have zero replicas, so that they run only on schedule. A label gives the real number.
+    // Services written for swarm-cronjob have zero replicas, so that they run only on schedule. A label gives
+    // the real number.
     let labelled = spec.labels.get("swarm.cronjob.replicas");
     let labelled = labelled.filter(|_| !spec.labels.contains_key(SCHEDULE_LABEL));
     let count = labelled.map_or(replicas, |text| text.parse().ok());

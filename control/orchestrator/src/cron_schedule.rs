@@ -1,8 +1,9 @@
-//! Computes when a schedule such as `0 3 * * *` or `@every 1h30m` is due in its time zone, and which times were missed. Also handles
-//! daylight saving time, which skips or repeats some times of day.
+//! Computes when a schedule such as `0 3 * * *` or `@every 1h30m` is due in its time zone, and which times
+//! were missed. Also handles daylight saving time, which skips or repeats some times of day.
 //!
-//! When clocks go forward and skip a job's time, the job runs right after the change. When clocks go back and repeat a job's time, the
-//! job runs once. Both rules apply to fixed times of day. A schedule that runs every few minutes or hours follows the wall clock.
+//! When clocks go forward and skip a job's time, the job runs right after the change. When clocks go back and
+//! repeat a job's time, the job runs once. Both rules apply to fixed times of day. A schedule that runs every
+//! few minutes or hours follows the wall clock.
 
 use std::sync::LazyLock;
 
@@ -13,10 +14,12 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use skep_model::duration;
 use skep_model::*;
 
-/// An arbitrary start time for checking whether a schedule is ever due. Any time works, because the calendar repeats itself.
+/// An arbitrary start time for checking whether a schedule is ever due. Any time works, because the calendar
+/// repeats itself.
 const REFERENCE_TIME: Timestamp = 1_767_225_600 * SECOND;
 
-/// The time zones that are built into this program. The node's own database is not used, because all managers must agree.
+/// The time zones that are built into this program. The node's own database is not used, because all managers
+/// must agree.
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
 #[derive(Clone, Debug)]
@@ -62,7 +65,8 @@ impl Schedule {
         Ok(schedule)
     }
 
-    /// Returns the first scheduled time later than `after`. An `@every` schedule counts from `decided`, the last handled time.
+    /// Returns the first scheduled time later than `after`. An `@every` schedule counts from `decided`, the
+    /// last handled time.
     pub fn next(&self, decided: Timestamp, after: Timestamp) -> Option<Timestamp> {
         match &self.recurrence {
             Recurrence::Every(period) => {
@@ -85,8 +89,8 @@ impl Schedule {
         Some(DueTimes { newest, earlier })
     }
 
-    /// Returns the last scheduled time between `decided` and `until`, or `decided` if there is no such time. Uses a binary search,
-    /// because a schedule may have been due millions of times.
+    /// Returns the last scheduled time between `decided` and `until`, or `decided` if there is no such time.
+    /// Uses a binary search, because a schedule may have been due millions of times.
     fn last_due(&self, decided: Timestamp, until: Timestamp) -> Timestamp {
         let next = |after| self.next(decided, after).filter(|tick| *tick <= until);
         let mut low = decided;

@@ -1,6 +1,8 @@
-//! The settings of the dashboard, Skep's web interface (`skep ui on`). Swarm labels store the settings, and a secret stores the dashboard's certificate and key. The default listen address is also here.
+//! The settings of the dashboard, Skep's web interface (`skep ui on`). Swarm labels store the settings, and a
+//! secret stores the dashboard's certificate and key. The default listen address is also here.
 //!
-//! All managers share the dashboard's key. This key also signs the links that `skep ui` prints, so removing the key invalidates all links.
+//! All managers share the dashboard's key. This key also signs the links that `skep ui` prints, so removing
+//! the key invalidates all links.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -8,7 +10,8 @@ use skep_model::Payload;
 
 use crate::state::ClusterState;
 
-/// This swarm label has the address and port on which each manager serves the dashboard. Without the label, the dashboard is off.
+/// This swarm label has the address and port on which each manager serves the dashboard. Without the label,
+/// the dashboard is off.
 pub const LISTEN_LABEL: &str = "skep.ui.listen";
 /// If this swarm label is present, `skep ui` may create links that allow changes.
 pub const CHANGES_LABEL: &str = "skep.ui.changes";

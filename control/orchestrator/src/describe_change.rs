@@ -1,8 +1,10 @@
-//! Describes a change in a few words, such as "create service web". When a manager detects that the other managers have lost changes, its error message lists these descriptions.
+//! Describes a change in a few words, such as "create service web". When a manager detects that the other
+//! managers have lost changes, its error message lists these descriptions.
 
 use skep_model::*;
 
-/// Describes a change that a user asked for. Returns `None` for the swarm's internal changes, such as plans and reports.
+/// Describes a change that a user asked for. Returns `None` for the swarm's internal changes, such as plans
+/// and reports.
 pub fn describe(change: &Change) -> Option<String> {
     let payload = |kind: i32| match PayloadKind::try_from(kind) {
         Ok(PayloadKind::Secret) => "secret",

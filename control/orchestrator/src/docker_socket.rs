@@ -1,9 +1,11 @@
-//! Decides which socket a container gets when it mounts `/var/run/docker.sock`. By default it gets Skep's socket, so that tools in the
-//! container see the swarm. With the label `skep.docker-socket=engine`, it gets the Docker Engine's socket.
+//! Decides which socket a container gets when it mounts `/var/run/docker.sock`. By default it gets Skep's
+//! socket, so that tools in the container see the swarm. With the label `skep.docker-socket=engine`, it gets
+//! the Docker Engine's socket.
 
 /// The paths at which clients expect Docker's socket.
 const DEFAULT_PATHS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
-/// If this label has the value `engine`, the container gets the Docker Engine's socket instead of Skep's socket.
+/// If this label has the value `engine`, the container gets the Docker Engine's socket instead of Skep's
+/// socket.
 pub const LABEL: &str = "skep.docker-socket";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,7 +15,8 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Returns the socket to mount instead of `source`. Returns `None` if `source` is not Docker's socket or is already the right one.
+    /// Returns the socket to mount instead of `source`. Returns `None` if `source` is not Docker's socket or
+    /// is already the right one.
     pub fn replacement_for(&self, source: &str, label: Option<&str>) -> Option<&str> {
         let wanted = if label == Some("engine") {
             &self.engine

@@ -1,4 +1,5 @@
-//! Builds the errors with which validation and `apply` refuse a change. The API maps each error's [`Code`] to an HTTP status.
+//! Builds the errors with which validation and `apply` refuse a change. The API maps each error's [`Code`] to
+//! an HTTP status.
 
 use skep_model::{Code, Rejection};
 

@@ -1,6 +1,6 @@
-//! Implements `skep explain`. The command says why a task waits, failed or was stopped, and what is wrong with a service. It also
-//! suggests remedies. `scheduler/explain.rs` explains why a node cannot take a task. `scheduler/filter.rs` has the short
-//! reasons that `docker service ps` shows.
+//! Implements `skep explain`. The command says why a task waits, failed or was stopped, and what is wrong
+//! with a service. It also suggests remedies. `scheduler/explain.rs` explains why a node cannot take a task.
+//! `scheduler/filter.rs` has the short reasons that `docker service ps` shows.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ fn explanation(text: impl Into<String>, remedy: impl Into<String>) -> Explanatio
     }
 }
 
-/// Lists the service's health issues (`health.rs`), or a summary if there are none. Then lists the problems of the service's tasks. A problem that several tasks share is reported once.
+/// Lists the service's health issues (`health.rs`), or a summary if there are none. Then lists the problems
+/// of the service's tasks. A problem that several tasks share is reported once.
 pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explanation> {
     let counted = ServiceTasks::from_state(state, service);
     let faults = health::find_for_service(state, &counted).into_iter();

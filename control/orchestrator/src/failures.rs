@@ -1,7 +1,8 @@
-//! Counts failed tasks, so that the scheduler prefers other nodes when a service keeps failing on one node. Defines how many failures
-//! make the scheduler avoid a node, and how long a failure is remembered.
+//! Counts failed tasks, so that the scheduler prefers other nodes when a service keeps failing on one node.
+//! Defines how many failures make the scheduler avoid a node, and how long a failure is remembered.
 //!
-//! The counts are not in the Raft log, so a new leader starts without them (swarmkit manager/scheduler/nodeinfo.go).
+//! The counts are not in the Raft log, so a new leader starts without them (swarmkit
+//! manager/scheduler/nodeinfo.go).
 
 use std::collections::BTreeMap;
 
@@ -34,8 +35,8 @@ struct Failure {
 }
 
 impl FailureTracker {
-    /// Remembers the failed tasks found in `state`, and forgets old failures. Call this before each [`crate::plan::plan`]. Observing
-    /// the same state twice changes nothing.
+    /// Remembers the failed tasks found in `state`, and forgets old failures. Call this before each
+    /// [`crate::plan::plan`]. Observing the same state twice changes nothing.
     pub fn observe(&mut self, state: &ClusterState, now: Timestamp) {
         let seen = std::mem::replace(&mut self.last_tasks, Records::clone(&state.tasks));
         for task in seen.changes_to(&state.tasks).filter_map(|(_, _, new)| new) {

@@ -1,11 +1,13 @@
-//! The swarm's feature level is the version of the rules by which managers apply changes. This module decides which changes need a
-//! newer level, which nodes are too old to join, and when the level rises without `skep upgrade finish`.
+//! The swarm's feature level is the version of the rules by which managers apply changes. This module decides
+//! which changes need a newer level, which nodes are too old to join, and when the level rises without
+//! `skep upgrade finish`.
 //!
-//! All managers must apply the log by the same rules, whichever Skep version they run. So a new level is needed whenever `apply`
-//! refuses, allocates or stores something differently. A new version follows the old rules until the swarm's level rises.
+//! All managers must apply the log by the same rules, whichever Skep version they run. So a new level is
+//! needed whenever `apply` refuses, allocates or stores something differently. A new version follows the old
+//! rules until the swarm's level rises.
 //!
-//! Once every node supports the next level, [`RaiseLevel`] raises the level. This happens at the operator's command, or else after a
-//! week. Until the level rises, every node can go back to the previous version.
+//! Once every node supports the next level, [`RaiseLevel`] raises the level. This happens at the operator's
+//! command, or else after a week. Until the level rises, every node can go back to the previous version.
 
 use skep_model::*;
 
@@ -14,14 +16,16 @@ use crate::state::{ClusterState, node_name};
 
 /// The newest level that this version supports. A new swarm starts at this level.
 pub const LATEST: u32 = 1;
-/// The level of a simulated next version, for tests of upgrades. An agent supports it only with the hidden option `--newest-level`.
+/// The level of a simulated next version, for tests of upgrades. An agent supports it only with the hidden
+/// option `--newest-level`.
 pub const TEST_ONLY: u32 = LATEST + 1;
 /// The only feature of [`TEST_ONLY`]: a network may have this name.
 pub const TEST_ONLY_NETWORK: &str = "skep-test-only-feature";
 /// The level rises automatically once all nodes have supported the next level for this long.
 pub const AUTO_RAISE_DELAY: Nanos = 7 * 24 * 3600 * 1_000_000_000;
 
-/// The level that introduced a command or its fields. The match has no wildcard, so that each new command must name its level.
+/// The level that introduced a command or its fields. The match has no wildcard, so that each new command
+/// must name its level.
 fn required_level(change: &Change) -> u32 {
     match change {
         Change::CreateNetwork(c) if c.spec.name == TEST_ONLY_NETWORK => TEST_ONLY,
@@ -88,7 +92,8 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Rejection> {
     )))
 }
 
-/// Checks that a node's version is new enough for the swarm. `newest` is the highest level that the node supports.
+/// Checks that a node's version is new enough for the swarm. `newest` is the highest level that the node
+/// supports.
 ///
 /// # Errors
 /// The node's version is too old. The error says what to do.
@@ -113,7 +118,8 @@ pub fn common_level(state: &ClusterState) -> u32 {
     levels.min().unwrap_or(0)
 }
 
-/// The time at which the level will rise automatically. `None` while some node does not support the next level.
+/// The time at which the level will rise automatically. `None` while some node does not support the next
+/// level.
 pub fn auto_raise_at(state: &ClusterState) -> Option<Timestamp> {
     let since = state.cluster.as_ref()?.next_level_since;
     (since != 0).then(|| since + AUTO_RAISE_DELAY)

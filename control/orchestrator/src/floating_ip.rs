@@ -1,6 +1,6 @@
-//! Decides which nodes may hold a floating IP, and explains why a node may not ("its availability is drain"). Reads the labels
-//! `skep.ingress.mode` and `skep.ingress.address`. The nodes in an address's failover order are its *owners*. This file limits their
-//! number, and `plan/floating_ip.rs` ranks them.
+//! Decides which nodes may hold a floating IP, and explains why a node may not ("its availability is drain").
+//! Reads the labels `skep.ingress.mode` and `skep.ingress.address`. The nodes in an address's failover order
+//! are its *owners*. This file limits their number, and `plan/floating_ip.rs` ranks them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,13 +10,15 @@ use skep_model::*;
 use crate::constraint;
 use crate::state::*;
 
-/// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or `local_services`.
+/// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or
+/// `local_services`.
 pub const MODE_LABEL: &str = "skep.ingress.mode";
-/// This service label restricts the service's published ports to one floating IP. Without the label, the ports answer on every
-/// node's own addresses and on every floating IP that appears in no service's label.
+/// This service label restricts the service's published ports to one floating IP. Without the label, the
+/// ports answer on every node's own addresses and on every floating IP that appears in no service's label.
 pub const ADDRESS_LABEL: &str = "skep.ingress.address";
 
-/// The maximum number of failover nodes (owners) per address. More would not help failover, and each owner gets every lease request.
+/// The maximum number of failover nodes (owners) per address. More would not help failover, and each owner
+/// gets every lease request.
 pub const MAX_OWNERS: usize = 8;
 
 /// Parses the service's mode label. If the label is invalid, the error is the label's value.
@@ -27,7 +29,8 @@ pub fn mode_of(spec: &ServiceSpec) -> Result<IngressMode, &str> {
     }
 }
 
-/// Parses the service's address label and drops the prefix length. If the label is invalid, the error is the label's value.
+/// Parses the service's address label and drops the prefix length. If the label is invalid, the error is the
+/// label's value.
 pub fn address_of(spec: &ServiceSpec) -> Result<Option<IpAddr>, &str> {
     let Some(text) = spec.labels.get(ADDRESS_LABEL) else {
         return Ok(None);
@@ -40,7 +43,8 @@ pub fn format_ip(address: &FloatingIp) -> String {
     parse_ip(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
 }
 
-/// Returns the floating IP in the service's label, or `None` for the shared addresses. Ports conflict only on the same address.
+/// Returns the floating IP in the service's label, or `None` for the shared addresses. Ports conflict only on
+/// the same address.
 pub fn scope_of(service: &Service) -> Option<IpAddr> {
     address_of(&service.spec).unwrap_or(None)
 }
@@ -62,7 +66,8 @@ pub struct ServiceIndex<'a> {
     by_address: BTreeMap<IpAddr, Vec<&'a Service>>,
     /// Services that publish ports through the mesh and name no floating IP.
     shared: Vec<&'a Service>,
-    /// Maps the id of each service in mode `local_services` to the nodes where a task of that service accepts new connections.
+    /// Maps the id of each service in mode `local_services` to the nodes where a task of that service accepts
+    /// new connections.
     nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
 }
 
@@ -87,7 +92,8 @@ impl<'a> ServiceIndex<'a> {
         index
     }
 
-    /// The services that have this floating IP in their label. If there are any, no other service answers on the address.
+    /// The services that have this floating IP in their label. If there are any, no other service answers on
+    /// the address.
     pub fn dedicated_services(&self, address: &FloatingIp) -> &[&'a Service] {
         let services = parse_ip(&address.spec.address).and_then(|a| self.by_address.get(&a));
         services.map_or(&[], Vec::as_slice)
@@ -104,13 +110,15 @@ impl<'a> ServiceIndex<'a> {
         }
     }
 
-    /// The services that answer on this address in mode `local_services`. In that mode, the node that receives a connection must also serve it.
+    /// The services that answer on this address in mode `local_services`. In that mode, the node that
+    /// receives a connection must also serve it.
     fn local_services(&self, address: &FloatingIp) -> impl Iterator<Item = &'a Service> {
         let services = self.services_on(address).iter().copied();
         services.filter(|s| is_local(s))
     }
 
-    /// Whether moving the address to another node breaks connections. This is the case if a service uses the address in mode `local_services`.
+    /// Whether moving the address to another node breaks connections. This is the case if a service uses the
+    /// address in mode `local_services`.
     pub fn move_breaks_connections(&self, address: &FloatingIp) -> bool {
         self.local_services(address).next().is_some()
     }
@@ -138,12 +146,14 @@ pub struct Candidates<'a> {
     pub all: Vec<&'a Node>,
 }
 
-/// Finds the nodes that may hold the address. They must be ready and active, and must meet the address's constraints. Some services
-/// may use the address in mode `local_services`. The nodes that run the highest number of these services are the first choice. If all of the
-/// address's services are in mode `local_services`, only first-choice nodes are candidates. If no node runs any of the `local_services` services, all
-/// nodes rank equally.
+/// Finds the nodes that may hold the address. They must be ready and active, and must meet the address's
+/// constraints. Some services may use the address in mode `local_services`. The nodes that run the highest
+/// number of these services are the first choice. If all of the address's services are in mode
+/// `local_services`, only first-choice nodes are candidates. If no node runs any of the `local_services`
+/// services, all nodes rank equally.
 ///
-/// If the managers cannot reach any suitable node, the address's current owners remain candidates, because they may still be working.
+/// If the managers cannot reach any suitable node, the address's current owners remain candidates, because
+/// they may still be working.
 pub fn candidates<'a>(state: &'a ClusterState, index: &ServiceIndex, address: &FloatingIp) -> Candidates<'a> {
     let is_owner = |n: &&Node| address.owners.contains(&n.index);
     let nodes = || state.nodes.values().map(|n| &**n);
@@ -170,7 +180,8 @@ pub fn candidates<'a>(state: &'a ClusterState, index: &ServiceIndex, address: &F
     }
 }
 
-/// Explains why the node may not be the first choice for holding the address. Returns `None` if the node is eligible.
+/// Explains why the node may not be the first choice for holding the address. Returns `None` if the node is
+/// eligible.
 pub fn refusal_reason(state: &ClusterState, address: &FloatingIp, node: &Node) -> Option<String> {
     let index = ServiceIndex::new(state);
     let unfit = ineligible_reason(address, node);
@@ -204,7 +215,8 @@ fn ineligible_reason(address: &FloatingIp, node: &Node) -> Option<String> {
     exclusion_reason(address, node)
 }
 
-/// Explains why the node is ruled out by its availability or by the address's constraints. Does not check whether the node is ready.
+/// Explains why the node is ruled out by its availability or by the address's constraints. Does not check
+/// whether the node is ready.
 fn exclusion_reason(address: &FloatingIp, node: &Node) -> Option<String> {
     match node.spec.availability() {
         Availability::Active => {}

@@ -1,6 +1,7 @@
-//! Decides which services get an HTTP route, and which networks the gateway joins to reach them. Managers treat the gateway as a
-//! service with the image `skep-own:gateway` and one task on each node. `gateway/hosts.rs` resolves host names in labels.
-//! `gateway/host_network.rs` handles services on the network `host`. The crate `ingress/gateway/` interprets everything else in the labels.
+//! Decides which services get an HTTP route, and which networks the gateway joins to reach them. Managers
+//! treat the gateway as a service with the image `skep-own:gateway` and one task on each node.
+//! `gateway/hosts.rs` resolves host names in labels. `gateway/host_network.rs` handles services on the
+//! network `host`. The crate `ingress/gateway/` interprets everything else in the labels.
 //!
 //! The gateway's tasks join networks while they run, so a new route restarts no task.
 
@@ -18,21 +19,23 @@ use hosts::{HostIndex, stack_of};
 
 /// The service with this image is the gateway. Nodes build the image themselves.
 pub const IMAGE: &str = "skep-own:gateway";
-/// If this gateway label is false, the gateway serves any service with router labels, even without `traefik.enable=true`. A gateway
-/// without this label is strict, so removing the label exposes no service.
+/// If this gateway label is false, the gateway serves any service with router labels, even without
+/// `traefik.enable=true`. A gateway without this label is strict, so removing the label exposes no service.
 pub const STRICT_LABEL: &str = "skep.gateway.strict";
 /// This label marks a secret that holds a gateway certificate and its private key.
 pub const CERTIFICATE_LABEL: &str = "skep.gateway.certificate";
-/// This label marks a config that holds the key authorization for an ACME challenge (RFC 8555, 8.1). The label's value is the domain.
+/// This label marks a config that holds the key authorization for an ACME challenge (RFC 8555, 8.1). The
+/// label's value is the domain.
 pub const CHALLENGE_LABEL: &str = "skep.gateway.challenge";
-/// This label marks a secret that holds the swarm's ACME account. The label's value is the address of the ACME server. The secret
-/// never leaves the managers.
+/// This label marks a secret that holds the swarm's ACME account. The label's value is the address of the
+/// ACME server. The secret never leaves the managers.
 pub const ACCOUNT_LABEL: &str = "skep.gateway.account";
-/// This label marks a secret that holds the private key for a pending certificate order. The label's value lists the ordered names.
+/// This label marks a secret that holds the private key for a pending certificate order. The label's value
+/// lists the ordered names.
 pub const ORDER_LABEL: &str = "skep.gateway.order";
 
-/// These labels choose the network on which the gateway reaches a service. They are in order of precedence. The `traefik.*` names come
-/// from Traefik's pkg/provider/docker/config.go.
+/// These labels choose the network on which the gateway reaches a service. They are in order of precedence.
+/// The `traefik.*` names come from Traefik's pkg/provider/docker/config.go.
 const NETWORK_LABELS: [&str; 3] = [
     "skep.http.network",
     "traefik.swarm.network",
@@ -57,13 +60,15 @@ pub fn gateway(state: &ClusterState) -> Option<&Service> {
     state.services.marked(By::Gateway).next().map(|s| &**s)
 }
 
-/// Whether Traefik labels need `traefik.enable=true` to take effect (see [`STRICT_LABEL`]). Also true if the gateway is off.
+/// Whether Traefik labels need `traefik.enable=true` to take effect (see [`STRICT_LABEL`]). Also true if the
+/// gateway is off.
 pub fn is_strict(state: &ClusterState) -> bool {
     let value = gateway(state).and_then(|gateway| label(&gateway.spec.labels, STRICT_LABEL));
     !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
 }
 
-/// Whether a service's labels ask for a route. The gateway applies the same rules in `ingress/gateway/src/core/labels.rs`.
+/// Whether a service's labels ask for a route. The gateway applies the same rules in
+/// `ingress/gateway/src/core/labels.rs`.
 pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
     let has_own = labels.keys().any(|key| {
         starts_with_ignore_case(key, SKEP_HTTP_PREFIX) && !starts_with_ignore_case(key, MIDDLEWARES_PREFIX)
@@ -103,8 +108,8 @@ fn label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
     found.map(|(_, value)| value.trim())
 }
 
-/// Chooses the overlay network on which the gateway reaches a service. A label can name the network, with or without the stack's
-/// prefix. The default is the service's first overlay network.
+/// Chooses the overlay network on which the gateway reaches a service. A label can name the network, with or
+/// without the stack's prefix. The default is the service's first overlay network.
 pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a Network> {
     let networks = networks_of(spec).iter();
     let networks = networks.filter_map(|attachment| state.networks.get(&attachment.target));
@@ -126,7 +131,8 @@ pub fn no_network_error(service: &str) -> String {
     format!("service {service} is on no overlay network: add one with 'docker service update --network-add'")
 }
 
-/// The networks that gateway tasks must join to reach their backends. Backends include authentication services that labels refer to.
+/// The networks that gateway tasks must join to reach their backends. Backends include authentication
+/// services that labels refer to.
 pub fn required_networks(state: &ClusterState) -> BTreeSet<&str> {
     let is_strict = is_strict(state);
     let mut networks = route_networks(state, is_strict);
@@ -154,8 +160,8 @@ fn route_networks(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Builds the index of host names for `networks`. Adds the networks that gateway tasks are still on, because the gateway's resolver
-/// sees those networks too.
+/// Builds the index of host names for `networks`. Adds the networks that gateway tasks are still on, because
+/// the gateway's resolver sees those networks too.
 fn build_host_index<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> HostIndex<'a> {
     let tasks = state.tasks.marked(By::Gateway).filter(|task| !has_ended(task));
     networks.extend(
@@ -166,8 +172,8 @@ fn build_host_index<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>
     HostIndex::new(state, networks)
 }
 
-/// Whether a service or container other than the gateway uses the network. The gateway stays on a network while anything else
-/// uses it, so open connections survive the removal of a route.
+/// Whether a service or container other than the gateway uses the network. The gateway stays on a network
+/// while anything else uses it, so open connections survive the removal of a route.
 pub fn is_network_in_use(state: &ClusterState, network_id: &str) -> bool {
     let uses_network =
         |spec: &ServiceSpec| !is_gateway(spec) && networks_of(spec).iter().any(|on| on.target == network_id);
@@ -182,8 +188,8 @@ pub fn is_network_in_use(state: &ClusterState, network_id: &str) -> bool {
             .any(|task| !is_gateway_task(task))
 }
 
-/// Describes the gateway and every service that has gateway labels. Services without a route are included, so that
-/// `skep gateway on --dry-run` can try other settings.
+/// Describes the gateway and every service that has gateway labels. Services without a route are included, so
+/// that `skep gateway on --dry-run` can try other settings.
 pub fn routes(state: &ClusterState) -> Assignments {
     let mut items = Assignments::default();
     let directory = build_host_index(state, route_networks(state, is_strict(state)));
@@ -229,7 +235,8 @@ fn bound_names(service: &Service, kind: RouteNameKind) -> Vec<String> {
     names.map(|name| name.name.clone()).collect()
 }
 
-/// Builds the assignments for a node that runs a gateway task: routes, certificates, and responses to ACME challenges.
+/// Builds the assignments for a node that runs a gateway task: routes, certificates, and responses to ACME
+/// challenges.
 pub fn assignments(state: &ClusterState) -> Assignments {
     let mut items = routes(state);
     for secret in state.secrets.values() {
@@ -253,7 +260,8 @@ pub fn assignments(state: &ClusterState) -> Assignments {
     items
 }
 
-/// No task may get a secret that holds the key of an ACME account or order. If the spec refers to one, returns that secret's name.
+/// No task may get a secret that holds the key of an ACME account or order. If the spec refers to one,
+/// returns that secret's name.
 pub fn forbidden_secret<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
     let referenced = spec.secrets.iter();
     let mut referenced = referenced.filter_map(|reference| state.secrets.get(&reference.id));

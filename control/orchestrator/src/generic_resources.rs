@@ -1,5 +1,5 @@
-//! Tracks which generic resources, such as GPUs (`--generic-resource`), are still free on each node. Chooses the resources for a task.
-//! `control/model/src/spec/resource.rs` defines their JSON form.
+//! Tracks which generic resources, such as GPUs (`--generic-resource`), are still free on each node. Chooses
+//! the resources for a task. `control/model/src/spec/resource.rs` defines their JSON form.
 //!
 //! In Swarm: swarmkit api/genericresource.
 
@@ -37,7 +37,8 @@ impl ResourcePool {
         ResourcePool(pool)
     }
 
-    /// Whether the free resources cover a task's requests. Each request is either for an amount of one kind, or for a named resource.
+    /// Whether the free resources cover a task's requests. Each request is either for an amount of one kind,
+    /// or for a named resource.
     pub fn has_enough(&self, requests: &[GenericResource]) -> bool {
         requests
             .iter()
@@ -65,8 +66,9 @@ impl ResourcePool {
             })
     }
 
-    /// Chooses a task's resources. A request for a name gets the resource with that name. A request for an amount gets that amount. If
-    /// the node lists this kind by name, the request gets that many named resources instead.
+    /// Chooses a task's resources. A request for a name gets the resource with that name. A request for an
+    /// amount gets that amount. If the node lists this kind by name, the request gets that many named
+    /// resources instead.
     pub fn choose(&self, requests: &[GenericResource]) -> Vec<GenericResource> {
         let mut assigned: Vec<GenericResource> =
             requests.iter().filter(|a| a.name.is_some()).cloned().collect();
@@ -94,8 +96,8 @@ impl ResourcePool {
         assigned
     }
 
-    /// Subtracts a task's resources. Skips a resource if the node has lost it. Also skips it if the node now lists that kind by name
-    /// instead of by amount, or the other way round.
+    /// Subtracts a task's resources. Skips a resource if the node has lost it. Also skips it if the node now
+    /// lists that kind by name instead of by amount, or the other way round.
     pub fn take(&mut self, assigned: &[GenericResource]) {
         for resource in assigned {
             match (self.0.get_mut(&resource.kind), &resource.name) {

@@ -1,6 +1,9 @@
-//! Detects health issues in the swarm. Each rule has a condition, a message and a remedy. `skep status`, `skep doctor`, `skep explain`, alerts, the dashboard and the metrics all use these rules, so they always agree.
+//! Detects health issues in the swarm. Each rule has a condition, a message and a remedy. `skep status`,
+//! `skep doctor`, `skep explain`, alerts, the dashboard and the metrics all use these rules, so they always
+//! agree.
 //!
-//! To add a rule, write a function in this file (for volumes: in a submodule), list it in `RULES`, and explain its name in `docs/reference/troubleshooting.md`.
+//! To add a rule, write a function in this file (for volumes: in a submodule), list it in `RULES`, and
+//! explain its name in `docs/reference/troubleshooting.md`.
 
 mod replication;
 mod volumes;
@@ -51,10 +54,12 @@ enum Rule {
     Swarm(fn(&ClusterState, &Observations) -> Option<HealthIssue>),
 }
 
-/// A disk counts as nearly full when its free space is below both `size / DISK_PART` and [`DISK_MIN_FREE_BYTES`].
+/// A disk counts as nearly full when its free space is below both `size / DISK_PART` and
+/// [`DISK_MIN_FREE_BYTES`].
 pub const DISK_FREE_DIVISOR: u64 = 10;
 pub const DISK_MIN_FREE_BYTES: u64 = 5 << 30;
-/// A certificate is reported when less than `1 / CERTIFICATE_PART` of its lifetime remains. Renewal starts when a third remains.
+/// A certificate is reported when less than `1 / CERTIFICATE_PART` of its lifetime remains. Renewal starts
+/// when a third remains.
 pub const CERT_LIFETIME_DIVISOR: i64 = 6;
 /// A certificate is never reported while it is valid for more than this many seconds.
 pub const CERT_WARN_SECS: i64 = 14 * DAY;
@@ -97,7 +102,8 @@ pub struct Certificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthIssue {
     pub finding: Finding,
-    /// The name of a service or certificate, or the id of a node. This value and the finding's id together identify the issue.
+    /// The name of a service or certificate, or the id of a node. This value and the finding's id together
+    /// identify the issue.
     pub object: String,
     /// A number that changes whenever the swarm makes progress in fixing the issue.
     pub progress: u64,
@@ -209,7 +215,8 @@ fn update_failed(_: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue
     let service = counted.service;
     let name = &service.spec.name;
     let status = service.update_status.as_ref()?;
-    // Only an automatic rollback drops the previous spec. A manual rollback is not an issue, because the user requested it.
+    // Only an automatic rollback drops the previous spec. A manual rollback is not an issue, because the user
+    // requested it.
     let is_automatic = service.previous_spec.is_none();
     let (what, message) = match status.state.as_str() {
         _ if !counted.is_long_running() => return None,
@@ -307,7 +314,8 @@ fn node_reports_problem(node: &Node, _: &Observations) -> Option<HealthIssue> {
     (!node.message.is_empty() && !is_down(node)).then(|| HealthIssue::new(&node.id, finding))
 }
 
-/// Reports the fullest disk of a node if that disk is nearly full. This rule needs no swarm state, so workers apply it too.
+/// Reports the fullest disk of a node if that disk is nearly full. This rule needs no swarm state, so workers
+/// apply it too.
 pub fn disk_is_full(node_id: &str, name: &str, disks: &Disks) -> Option<HealthIssue> {
     let is_full =
         |disk: &DiskUsageStats| disk.available < DISK_MIN_FREE_BYTES.min(disk.size / DISK_FREE_DIVISOR);
@@ -414,7 +422,8 @@ fn prune_failed(state: &ClusterState) -> Option<HealthIssue> {
     })
 }
 
-/// Reports unreachable managers. The issue is minor if the swarm could lose one more manager and keep its quorum.
+/// Reports unreachable managers. The issue is minor if the swarm could lose one more manager and keep its
+/// quorum.
 fn managers_are_unreachable(state: &ClusterState, facts: &Observations) -> Option<HealthIssue> {
     let (count, needed) = quorum(state, &facts.reachable_managers);
     let unreachable = managers(state).filter(|node| !facts.reachable_managers.contains(&node.raft_id));
@@ -429,7 +438,8 @@ fn managers_are_unreachable(state: &ClusterState, facts: &Observations) -> Optio
     })
 }
 
-/// Warns that the feature level will soon rise automatically. After that, no node can go back to the previous version.
+/// Warns that the feature level will soon rise automatically. After that, no node can go back to the previous
+/// version.
 fn level_rises(state: &ClusterState, facts: &Observations) -> Option<HealthIssue> {
     let left = feature_level::auto_raise_at(state)? / 1_000_000_000 - facts.now;
     let from = state.level();

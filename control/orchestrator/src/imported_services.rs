@@ -1,7 +1,8 @@
 //! Rules for the first start of a service that was imported from Docker Swarm.
 //!
-//! A pinned task starts on the node where it ran before, even if that node is paused, and is scheduled before other tasks. The pin ends
-//! when a task has run there, unless that task failed during the start-up period. The usual rules apply from then on.
+//! A pinned task starts on the node where it ran before, even if that node is paused, and is scheduled before
+//! other tasks. The pin ends when a task has run there, unless that task failed during the start-up period.
+//! The usual rules apply from then on.
 
 use skep_model::*;
 
@@ -9,7 +10,8 @@ use crate::labels;
 use crate::placement::AFFINITY_LABEL;
 use crate::state::{By, ClusterState, SlotKey, slot_key_of};
 
-/// A migration starts all services at once. For this long, a task may fail because a service that it needs is still starting.
+/// A migration starts all services at once. For this long, a task may fail because a service that it needs is
+/// still starting.
 pub const STARTUP_PERIOD: Nanos = 600 * SECOND;
 
 /// The node on which the task must start.
@@ -51,8 +53,9 @@ pub(super) fn expire_pin(state: &mut ClusterState, service: &Service, slot: Slot
     }
 }
 
-/// Starts the service's start-up period, and returns its end. Call this when a task is assigned. The period is extended while hosts of
-/// the old swarm have not joined, because the service may need a task that waits for one of them.
+/// Starts the service's start-up period, and returns its end. Call this when a task is assigned. The period
+/// is extended while hosts of the old swarm have not joined, because the service may need a task that waits
+/// for one of them.
 pub(super) fn begin_startup(state: &mut ClusterState, service_id: &str, now: Timestamp) -> Timestamp {
     let Some(import) = state
         .services

@@ -1,4 +1,5 @@
-//! Defines the secondary index keys of tasks, services, networks, attachments and volumes (`table.rs`). A key may depend only on its own object.
+//! Defines the secondary index keys of tasks, services, networks, attachments and volumes (`table.rs`). A key
+//! may depend only on its own object.
 
 use std::borrow::Cow;
 

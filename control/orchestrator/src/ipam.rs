@@ -1,5 +1,6 @@
-//! Chooses the subnet and VNI of a network, and the published port of a service, if the user did not specify them. Defines the default
-//! address pool, ingress subnet and dynamic port range. `ipam/allocator.rs` allocates container addresses and virtual IPs.
+//! Chooses the subnet and VNI of a network, and the published port of a service, if the user did not specify
+//! them. Defines the default address pool, ingress subnet and dynamic port range. `ipam/allocator.rs`
+//! allocates container addresses and virtual IPs.
 //!
 //! Each choice depends only on the state, so all managers make the same choice.
 
@@ -18,11 +19,13 @@ use super::state::*;
 use crate::floating_ip::scope_of;
 use crate::subnet_cache::{addresses_of, local_networks_of, parsed_subnets};
 
-/// The first VNI (VXLAN network identifier) that is assigned automatically. The ingress network gets this VNI.
+/// The first VNI (VXLAN network identifier) that is assigned automatically. The ingress network gets this
+/// VNI.
 pub const FIRST_VNI: u32 = 4096;
 /// VNIs have 24 bits (RFC 7348).
 const LAST_VNI: u32 = (1 << 24) - 1;
-/// The VNIs that a user can choose. Lower numbers are reserved for the routing mesh and for network tests between nodes.
+/// The VNIs that a user can choose. Lower numbers are reserved for the routing mesh and for network tests
+/// between nodes.
 pub const VNIS: std::ops::RangeInclusive<u32> = 16..=LAST_VNI;
 /// A published port is taken from this range if the user did not specify a number.
 const DYNAMIC_PORTS: std::ops::RangeInclusive<u32> = 30000..=32767;
@@ -99,7 +102,8 @@ pub fn floating_ips(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
     addresses.filter_map(|a| parse_ip(&a.spec.address))
 }
 
-/// The addresses of all nodes, each with its node's id. A subnet that contains such an address would cut the node off from its peers.
+/// The addresses of all nodes, each with its node's id. A subnet that contains such an address would cut the
+/// node off from its peers.
 pub fn node_addresses(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
     state
         .nodes
@@ -112,7 +116,8 @@ pub fn taken(state: &ClusterState) -> SubnetCache {
     state.subnet_cache.updated(&state.nodes, &state.networks)
 }
 
-/// The swarm's subnets in the order of their addresses, each with the name of its network. No two of them overlap.
+/// The swarm's subnets in the order of their addresses, each with the name of its network. No two of them
+/// overlap.
 pub struct Subnets<'a>(Vec<(IpNet, &'a str)>);
 
 impl<'a> Subnets<'a> {
@@ -122,8 +127,8 @@ impl<'a> Subnets<'a> {
         Subnets(subnets)
     }
 
-    /// Returns a warning for each subnet that overlaps a local network of the node. Ignores very broad routes (10.0.0.0/8 through a
-    /// VPN), because they do not show which addresses are really in use.
+    /// Returns a warning for each subnet that overlaps a local network of the node. Ignores very broad routes
+    /// (10.0.0.0/8 through a VPN), because they do not show which addresses are really in use.
     pub fn overlaps(&self, node: &Node) -> Vec<String> {
         let mut warnings = BTreeMap::new();
         for own in local_networks_of(node).filter(is_narrow_route) {
@@ -155,8 +160,8 @@ pub fn overlap_warning(own: &IpNet, subnet: &IpNet, name: &str) -> String {
     )
 }
 
-/// Finds the first free subnet in the pools. A free subnet overlaps no network, node address or floating IP. If possible, also
-/// avoids the hosts' local networks and the subnets of recently removed networks.
+/// Finds the first free subnet in the pools. A free subnet overlaps no network, node address or floating IP.
+/// If possible, also avoids the hosts' local networks and the subnets of recently removed networks.
 pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Option<IpNet> {
     let (pools, size) = pools(state, family);
     let taken = taken(state);
@@ -173,7 +178,8 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
         .map(|(subnet, _)| subnet)
         .collect();
     let local: Vec<IpNet> = taken.local.keys().copied().collect();
-    // A route that covers a whole pool (10.0.0.0/8 through a VPN) cannot be avoided, but narrower routes still can.
+    // A route that covers a whole pool (10.0.0.0/8 through a VPN) cannot be avoided, but narrower routes
+    // still can.
     let is_narrow = |net: &&IpNet| !pools.iter().any(|pool| net.contains(pool));
     let narrow: Vec<IpNet> = local.iter().filter(is_narrow).copied().collect();
     [local, narrow, Vec::new()].iter().find_map(|local| {
@@ -183,8 +189,8 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
     })
 }
 
-/// Chooses the default subnet of the ingress network. Skips each /16 that overlaps the nodes' addresses or networks, and takes the
-/// last remaining /16 of the default pool.
+/// Chooses the default subnet of the ingress network. Skips each /16 that overlaps the nodes' addresses or
+/// networks, and takes the last remaining /16 of the default pool.
 pub fn ingress_subnet(state: &ClusterState) -> String {
     let mut avoid: Vec<IpNet> = taken(state).local.keys().copied().collect();
     avoid.extend(node_addresses(state).map(|(address, _)| IpNet::from(address)));
@@ -205,7 +211,8 @@ pub fn ingress_subnet(state: &ClusterState) -> String {
 fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
     let cluster = state.cluster.as_ref();
     if family == Family::V6 {
-        // Each swarm has its own range of unique local addresses: fd00::/8 followed by 40 random bits (RFC 4193, 3.2.2).
+        // Each swarm has its own range of unique local addresses: fd00::/8 followed by 40 random bits (RFC
+        // 4193, 3.2.2).
         let random = cluster.map_or(0, |c| c.mesh_seed) & ((1 << 40) - 1);
         let own = Ipv6Addr::from(0xfd_u128 << 120 | u128::from(random) << 80);
         return (Ipv6Net::new(own, 48).map(IpNet::V6).into_iter().collect(), 64);
@@ -221,7 +228,8 @@ fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
     (pools, size)
 }
 
-/// Finds the first subnet with the given prefix length in the pools that overlaps nothing in `avoid`. The search visits each network once, so its cost depends on the number of networks, not on the size of a pool.
+/// Finds the first subnet with the given prefix length in the pools that overlaps nothing in `avoid`. The
+/// search visits each network once, so its cost depends on the number of networks, not on the size of a pool.
 fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> {
     pools.iter().find_map(|pool| {
         let family = Family::from_ip(pool.addr());
@@ -246,8 +254,9 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
     })
 }
 
-/// The `(protocol, port)` pairs that the service `own` cannot publish. A port is taken if another service publishes it in host mode.
-/// It is also taken if another service publishes it on the same floating IPs as `own`.
+/// The `(protocol, port)` pairs that the service `own` cannot publish. A port is taken if another service
+/// publishes it in host mode. It is also taken if another service publishes it on the same floating IPs as
+/// `own`.
 pub fn used_ports(state: &ClusterState, own: &Service) -> BTreeSet<(i32, u32)> {
     let scope = scope_of(own);
     let others = state.services.values().filter(|s| s.id != own.id);
@@ -279,7 +288,8 @@ pub fn first_host(subnet: &IpNet) -> Option<IpAddr> {
     from_u128(Family::from_ip(subnet.addr()), to_u128(subnet.network()) + 1)
 }
 
-/// Whether an endpoint in the subnet may use the address. In IPv6, a subnet's first address is reserved for routers (RFC 4291, 2.6.1).
+/// Whether an endpoint in the subnet may use the address. In IPv6, a subnet's first address is reserved for
+/// routers (RFC 4291, 2.6.1).
 pub fn is_host(subnet: &IpNet, address: IpAddr) -> bool {
     let is_small = subnet.prefix_len() >= subnet.max_prefix_len() - 1;
     let is_broadcast = address.is_ipv4() && address == subnet.broadcast();

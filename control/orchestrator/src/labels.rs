@@ -1,7 +1,8 @@
 //! Validates and reads `skep.*` labels, based on the table in `labels/table.rs`.
 //!
-//! A label that is unknown or on the wrong object has no effect, and may leave a port open. The API refuses such a label when a user
-//! adds it. A label that is already stored, for example after a migration, only causes warnings.
+//! A label that is unknown or on the wrong object has no effect, and may leave a port open. The API refuses
+//! such a label when a user adds it. A label that is already stored, for example after a migration, only
+//! causes warnings.
 
 mod scope;
 mod table;
@@ -110,7 +111,8 @@ impl Entry<'_> {
         checked.map_err(|reason| format!("invalid label {key}={value}: {reason}"))
     }
 
-    /// Returns a warning if the prefix looks like a typo of `skep`. Such a label is never refused, because it may belong to another tool.
+    /// Returns a warning if the prefix looks like a typo of `skep`. Such a label is never refused, because it
+    /// may belong to another tool.
     fn misspelled_prefix(self) -> Option<String> {
         let (prefix, rest) = self.key.split_once('.')?;
         let is_close = prefix.len() <= PREFIX.len() && osa_distance(prefix, "skep") == 1;
@@ -143,7 +145,8 @@ pub fn warnings<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<String> {
     warnings.take(MAX_WARNINGS).collect()
 }
 
-/// Warns about Traefik labels on containers. They are not refused, because a Traefik that watches containers reads them.
+/// Warns about Traefik labels on containers. They are not refused, because a Traefik that watches containers
+/// reads them.
 pub fn traefik_warning(spec: &ServiceSpec) -> Option<String> {
     let mut keys = spec.task.container.labels.keys();
     let key = keys.find(|key| starts_with_ignore_case(key, "traefik.") && !spec.labels.contains_key(*key))?;

@@ -1,5 +1,5 @@
-//! Reads the swarm labels that `skep metrics on` sets. The labels say whether nodes serve Prometheus metrics, on which port, and who
-//! may read the metrics. `agent/monitoring/src/metrics/` produces the metrics.
+//! Reads the swarm labels that `skep metrics on` sets. The labels say whether nodes serve Prometheus metrics,
+//! on which port, and who may read the metrics. `agent/monitoring/src/metrics/` produces the metrics.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -12,13 +12,14 @@ use crate::state::ClusterState;
 pub const LISTEN_LABEL: &str = "skep.metrics.listen";
 pub const ALLOW_LABEL: &str = "skep.metrics.allow";
 
-/// Docker Swarm uses TCP port 7946 between its nodes, but Skep uses only UDP port 7946. So the TCP port is free for metrics, and
-/// former Swarm hosts already have it open in their firewalls.
+/// Docker Swarm uses TCP port 7946 between its nodes, but Skep uses only UDP port 7946. So the TCP port is
+/// free for metrics, and former Swarm hosts already have it open in their firewalls.
 pub const DEFAULT_PORT: u16 = 7946;
 /// By default, only private networks (RFC 1918, 6598, 4193) may read the metrics.
 pub const PRIVATE_NETWORKS: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";
 
-/// Reads the metrics settings. `None` means that metrics are off. Invalid labels also give `None`, so nobody gets access by mistake.
+/// Reads the metrics settings. `None` means that metrics are off. Invalid labels also give `None`, so nobody
+/// gets access by mistake.
 pub fn settings(swarm: &Labels) -> Option<MetricsAssignment> {
     let listen = parse_listen(swarm.get(LISTEN_LABEL)?).ok()?;
     let allow = swarm.get(ALLOW_LABEL).map_or(PRIVATE_NETWORKS, String::as_str);

@@ -1,4 +1,5 @@
-//! The managers' rules for networks: published ports, floating IPs, encryption, connectivity between nodes, and DNS zones.
+//! The managers' rules for networks: published ports, floating IPs, encryption, connectivity between nodes,
+//! and DNS zones.
 
 pub mod affinity;
 pub mod allow_list;

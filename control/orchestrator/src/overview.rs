@@ -1,5 +1,5 @@
-//! Counts the swarm's nodes, its managers, and the tasks of each service. The API, the rules in `health.rs`, `skep status` and
-//! the metrics all use these numbers.
+//! Counts the swarm's nodes, its managers, and the tasks of each service. The API, the rules in `health.rs`,
+//! `skep status` and the metrics all use these numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,8 @@ pub struct ServiceStatus {
 }
 
 impl ServiceStatus {
-    /// The counts of [`ServiceTasks::of`]. Reads no tasks for a replicated service, because most tasks are history.
+    /// The counts of [`ServiceTasks::of`]. Reads no tasks for a replicated service, because most tasks are
+    /// history.
     pub fn new(state: &ClusterState, service: &Service) -> ServiceStatus {
         match &service.spec.mode {
             Some(ServiceMode::Replicated(mode)) if service.cron.is_none() && service.job.is_none() => {
@@ -48,8 +49,9 @@ impl<'a> ServiceTasks<'a> {
         ServiceTasks::new(service, tasks.map(|task| &**task).collect())
     }
 
-    /// Counts tasks like swarmkit (manager/controlapi/service.go `ListServiceStatuses`). For a job, only the current iteration counts.
-    /// A task counts as running only while it is wanted, because a task on a dead node keeps the state RUNNING forever.
+    /// Counts tasks like swarmkit (manager/controlapi/service.go `ListServiceStatuses`). For a job, only the
+    /// current iteration counts. A task counts as running only while it is wanted, because a task on a dead
+    /// node keeps the state RUNNING forever.
     fn new(service: &'a Service, tasks: Vec<&'a Task>) -> ServiceTasks<'a> {
         let iteration = service.job.map(|job| job.iteration);
         let present = tasks.iter().filter(|task| task.job_iteration == iteration);
@@ -59,7 +61,8 @@ impl<'a> ServiceTasks<'a> {
             desired_tasks: match &service.spec.mode {
                 Some(ServiceMode::Replicated(mode)) if service.cron.is_none() => mode.replicas.unwrap_or(1),
                 Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent,
-                // For global and scheduled services, count the wanted tasks. A scheduled service wants tasks only during a run.
+                // For global and scheduled services, count the wanted tasks. A scheduled service wants tasks
+                // only during a run.
                 Some(_) => count(occupies_slot),
                 None => 1,
             },
@@ -77,7 +80,8 @@ impl<'a> ServiceTasks<'a> {
         !is_job(&self.service.spec) && self.service.cron.is_none()
     }
 
-    /// The number of tasks that should run now. Leaves out the slots whose task has completed and is not restarted.
+    /// The number of tasks that should run now. Leaves out the slots whose task has completed and is not
+    /// restarted.
     pub fn expected_tasks(&self) -> u64 {
         let policy = self.service.spec.task.restart.as_ref();
         if policy.is_none_or(|policy| policy.condition() == RestartCondition::Any) {
@@ -121,7 +125,8 @@ pub fn managers(state: &ClusterState) -> impl Iterator<Item = &Node> {
     members(state).filter(|node| node.raft_id != 0 && !node.manager_address.is_empty())
 }
 
-/// Counts the managers, and also returns the size of a quorum. `reachable` holds the Raft ids of the managers that respond.
+/// Counts the managers, and also returns the size of a quorum. `reachable` holds the Raft ids of the managers
+/// that respond.
 pub fn quorum(state: &ClusterState, reachable: &BTreeSet<u64>) -> (Count, u64) {
     let count = Count::tally(managers(state), |node| reachable.contains(&node.raft_id));
     (count, count.all / 2 + 1)

@@ -1,18 +1,21 @@
-//! Reads the labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and `skep.volume.affinity`. Decides
-//! which services these labels apply to, and which volumes keep their data on a single node.
+//! Reads the labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and
+//! `skep.volume.affinity`. Decides which services these labels apply to, and which volumes keep their data on
+//! a single node.
 
 use skep_model::*;
 
 use crate::labels;
 use crate::volume_data::bind_mounts;
 
-/// The value `binpack` fills one node after another, based on the tasks' reservations. The default is `spread`, as in Swarm.
+/// The value `binpack` fills one node after another, based on the tasks' reservations. The default is
+/// `spread`, as in Swarm.
 pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
 /// If this label is `true`, running tasks are moved when they are spread unevenly and another node has room.
 pub const REBALANCE_LABEL: &str = "skep.rebalance";
 /// Unless this label is `false`, a task stays on the node that holds the data of the task's local volumes.
 pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
-/// If this label is `true`, a constraint that pins the service to one node is ignored when the service's volumes move.
+/// If this label is `true`, a constraint that pins the service to one node is ignored when the service's
+/// volumes move.
 pub const UNPIN_LABEL: &str = "skep.volume.unpin";
 
 /// Whether the service's tasks fill up one node after another.
@@ -22,8 +25,8 @@ pub fn is_packed(spec: &ServiceSpec) -> bool {
         .is_some_and(|value| value == "binpack")
 }
 
-/// Whether running tasks may be moved to spread them evenly. False for `binpack` services, which are uneven on purpose. Also false for
-/// services whose tasks must stay with their data.
+/// Whether running tasks may be moved to spread them evenly. False for `binpack` services, which are uneven
+/// on purpose. Also false for services whose tasks must stay with their data.
 pub fn is_rebalanced(service: &Service) -> bool {
     let spec = &service.spec;
     labels::flag(&spec.labels, REBALANCE_LABEL) == Some(true) && !is_packed(spec) && !stays_with_data(service)
@@ -37,9 +40,9 @@ pub fn stays_with_data(service: &Service) -> bool {
             || bind_mounts::from_labels(&service.spec.labels).next().is_some())
 }
 
-/// Whether the task mounts a named volume of the local driver. That volume's data exists on only one node. A volume with driver
-/// options does not count, because its data is elsewhere, such as on an NFS export or a device. An anonymous volume does not count
-/// either, because it is new for each task.
+/// Whether the task mounts a named volume of the local driver. That volume's data exists on only one node. A
+/// volume with driver options does not count, because its data is elsewhere, such as on an NFS export or a
+/// device. An anonymous volume does not count either, because it is new for each task.
 pub fn has_local_data(task: &TaskSpec) -> bool {
     task.container.mounts.iter().any(is_local_volume)
 }

@@ -1,9 +1,11 @@
-//! Runs one round of planning on the leader. In `plan/`, `orchestrate.rs` decides how many tasks a service has, and `schedule.rs`
-//! chooses their nodes. `restart.rs` and `update.rs` replace tasks, and `task_reaper.rs` deletes them.
+//! Runs one round of planning on the leader. In `plan/`, `orchestrate.rs` decides how many tasks a service
+//! has, and `schedule.rs` chooses their nodes. `restart.rs` and `update.rs` replace tasks, and
+//! `task_reaper.rs` deletes them.
 //!
 //! A plan is only data. The leader proposes its steps, and plans again until no step is left.
 //!
-//! A round is level-triggered: it reads the state, not the changes. [`SkipCache`] only lets a round skip idle services.
+//! A round is level-triggered: it reads the state, not the changes. [`SkipCache`] only lets a round skip idle
+//! services.
 
 mod constraint_enforcer;
 mod floating_ip;
@@ -31,10 +33,12 @@ use round::{MAX_STEPS_PER_ROUND, Round, Services, Slots};
 use skip_cache::DirtyServices;
 pub use skip_cache::SkipCache;
 
-/// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each floating IP. `new_id` generates object ids. `skip_cache` says which services can be skipped. `SkipCache::default()` skips no service.
+/// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each
+/// floating IP. `new_id` generates object ids. `skip_cache` says which services can be skipped.
+/// `SkipCache::default()` skips no service.
 ///
-/// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat an earlier leader's
-/// decisions. (Even then, `apply` never lets a slot have two wanted tasks.)
+/// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat
+/// an earlier leader's decisions. (Even then, `apply` never lets a slot have two wanted tasks.)
 pub fn plan(
     state: &ClusterState,
     now: Timestamp,
@@ -92,7 +96,8 @@ pub fn plan(
     round.plan
 }
 
-/// Returns the tasks of the `dirty` services, which need planning. Also returns every task that is waiting for an address or a node.
+/// Returns the tasks of the `dirty` services, which need planning. Also returns every task that is waiting
+/// for an address or a node.
 fn collect_tasks<'a>(state: &'a ClusterState, dirty: &DirtyServices<'a>) -> (Services<'a>, Vec<&'a Task>) {
     let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
     let waiting = state.tasks.marked(By::Waiting).map(|task| &**task).collect();

@@ -1,4 +1,5 @@
-//! Quarantines freed addresses and subnets, so that they are not reused immediately. `LOST_QUARANTINE_PERIOD` is also the time after which tasks on a dead node are orphaned.
+//! Quarantines freed addresses and subnets, so that they are not reused immediately. `LOST_QUARANTINE_PERIOD`
+//! is also the time after which tasks on a dead node are orphaned.
 
 use std::ops::Deref;
 
@@ -7,11 +8,11 @@ use skep_model::*;
 
 use crate::shared_map::{self, Prefix, SharedMap};
 
-/// A freed address is reused within this time only as a last resort. The reason is that old flows, DNS caches and lagging nodes may
-/// still refer to the address.
+/// A freed address is reused within this time only as a last resort. The reason is that old flows, DNS caches
+/// and lagging nodes may still refer to the address.
 pub const QUARANTINE_PERIOD: Nanos = 120_000_000_000;
-/// How long an address stays reserved if its task may still be running on a node that is down. Swarm waits equally long before it
-/// gives up a lost task (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
+/// How long an address stays reserved if its task may still be running on a node that is down. Swarm waits
+/// equally long before it gives up a lost task (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
 pub const LOST_QUARANTINE_PERIOD: Nanos = 24 * 3600 * 1_000_000_000;
 
 /// The restrictions on reusing a freed address.
@@ -19,7 +20,8 @@ pub const LOST_QUARANTINE_PERIOD: Nanos = 24 * 3600 * 1_000_000_000;
 pub struct Quarantine {
     /// Until this time, the address is reused only as a last resort.
     pub until: Timestamp,
-    /// The node on which a container may still use the address. If this id is set, the address is never reused before `until`.
+    /// The node on which a container may still use the address. If this id is set, the address is never
+    /// reused before `until`.
     pub held_on: String,
 }
 

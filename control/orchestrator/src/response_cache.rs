@@ -1,6 +1,8 @@
-//! Ensures that a command is applied only once, even if a manager resends it after losing its leader. A duplicate gets the response of the first attempt.
+//! Ensures that a command is applied only once, even if a manager resends it after losing its leader. A
+//! duplicate gets the response of the first attempt.
 //!
-//! See Ongaro's thesis, 6.3. Responses do not expire. Instead, each command says which earlier responses its proposer no longer needs.
+//! See Ongaro's thesis, 6.3. Responses do not expire. Instead, each command says which earlier responses its
+//! proposer no longer needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +12,8 @@ use skep_model::{Applied, Code, RequestId};
 
 use crate::errors::refuse;
 
-/// The maximum number of tracked proposers. A manager becomes a new proposer each time it starts. Above the limit, the least recently active proposer is evicted.
+/// The maximum number of tracked proposers. A manager becomes a new proposer each time it starts. Above the
+/// limit, the least recently active proposer is evicted.
 const MAX_PROPOSERS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -46,7 +49,8 @@ struct CachedResponse {
 }
 
 impl ResponseCache {
-    /// Returns a response if the command was already applied or its proposer gave up waiting. Returns `None` if the command is new.
+    /// Returns a response if the command was already applied or its proposer gave up waiting. Returns `None`
+    /// if the command is new.
     pub fn find(&self, request_id: RequestId) -> Option<Applied> {
         let proposer = self.0.get(&request_id.proposer)?;
         if let Some(applied) = proposer.responses.get(&request_id.number) {

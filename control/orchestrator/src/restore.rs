@@ -1,5 +1,6 @@
-//! Builds the swarm's state after `skep restore`. The new host replaces the manager that made the backup, and becomes the only
-//! manager. `backup.rs` defines the backup file, and `control/manager/src/run/restore.rs` writes the state to disk.
+//! Builds the swarm's state after `skep restore`. The new host replaces the manager that made the backup, and
+//! becomes the only manager. `backup.rs` defines the backup file, and `control/manager/src/run/restore.rs`
+//! writes the state to disk.
 //!
 //! These changes do not depend on the swarm's feature level, because no other manager ever applies them.
 
@@ -11,8 +12,8 @@ use crate::backup::{Backup, BackupError};
 use crate::root_ca;
 use crate::state::ClusterState;
 
-/// Nodes and clients may have seen indexes that were written after the backup. The restored Raft log therefore skips this many
-/// indexes, so that no index or object version is used twice.
+/// Nodes and clients may have seen indexes that were written after the backup. The restored Raft log
+/// therefore skips this many indexes, so that no index or object version is used twice.
 const INDEX_GAP: u64 = 1_000_000_000;
 
 #[derive(Clone, Debug)]
@@ -27,7 +28,8 @@ pub struct Host {
     pub newest_level: u32,
 }
 
-/// Makes `host` the only manager in the backup's state. `key` is the digest of the host's new public key. `seen_key` must be random.
+/// Makes `host` the only manager in the backup's state. `key` is the digest of the host's new public key.
+/// `seen_key` must be random.
 pub fn take_over(
     backup: Backup,
     host: &Host,
@@ -47,23 +49,26 @@ pub fn take_over(
         change: Some(change),
         request_id: None,
     };
-    // `apply` refuses this command only if the swarm or the node is missing. The next statement checks for both cases.
+    // `apply` refuses this command only if the swarm or the node is missing. The next statement checks for
+    // both cases.
     state.apply(state.index + INDEX_GAP, &command);
     let (Some(cluster), Some(node)) = (&mut state.cluster, state.nodes.get_mut(&backup.node_id)) else {
         return Err(BackupError::NoManager);
     };
     let cluster = Arc::make_mut(cluster);
     let node = Arc::make_mut(node);
-    // The feature level rises only after a waiting period. Restart that period. Otherwise an old backup would leave no time to
-    // downgrade nodes.
+    // The feature level rises only after a waiting period. Restart that period. Otherwise an old backup would
+    // leave no time to downgrade nodes.
     if cluster.next_level_since != 0 {
         cluster.next_level_since = now;
     }
-    // A swarm that was migrated from Docker Swarm has never run on Skep, so it needs no warning about the age of its data.
+    // A swarm that was migrated from Docker Swarm has never run on Skep, so it needs no warning about the age
+    // of its data.
     if node.imported_role.take().is_some() {
         cluster.restored = None;
     }
-    // Give the node a new Raft id, so that the lost host's certificate no longer counts as a manager certificate.
+    // Give the node a new Raft id, so that the lost host's certificate no longer counts as a manager
+    // certificate.
     state.last_raft_id += 1;
     node.raft_id = state.last_raft_id;
     node.spec.role = Role::Manager as i32;

@@ -1,5 +1,6 @@
-//! Builds the warning that users see after `docker swarm init --force-new-cluster`: "this swarm was made anew from the data of one
-//! manager". The warning gives the age of that data. `control/api/src/swarm.rs` decides how long `docker info` shows the warning.
+//! Builds the warning that users see after `docker swarm init --force-new-cluster`: "this swarm was made anew
+//! from the data of one manager". The warning gives the age of that data. `control/api/src/swarm.rs` decides
+//! how long `docker info` shows the warning.
 
 use skep_model::{Meta, RestoreInfo, Timestamp};
 

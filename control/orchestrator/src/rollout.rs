@@ -1,15 +1,17 @@
-//! Labels and defaults for the updates that `plan/update.rs` runs. `skep.update.deadline` limits how long a new task may take to
-//! start. `skep.drain` limits how long a stopping task may keep its open connections.
+//! Labels and defaults for the updates that `plan/update.rs` runs. `skep.update.deadline` limits how long a
+//! new task may take to start. `skep.drain` limits how long a stopping task may keep its open connections.
 
 use skep_model::*;
 
 use crate::labels;
 
-/// This label limits how long a new task may take to start running. After that time, the update is stopped. `0` means no limit.
+/// This label limits how long a new task may take to start running. After that time, the update is stopped.
+/// `0` means no limit.
 pub const DEADLINE_LABEL: &str = "skep.update.deadline";
 const DEFAULT_DEADLINE: Nanos = 600 * SECOND;
 
-/// This label limits how long the stop signal waits for a task's open connections. The wait begins once the task gets no new traffic.
+/// This label limits how long the stop signal waits for a task's open connections. The wait begins once the
+/// task gets no new traffic.
 pub const DRAIN_LABEL: &str = "skep.drain";
 const DEFAULT_DRAIN: Nanos = 5 * SECOND;
 
@@ -38,8 +40,8 @@ pub fn monitor(config: &UpdateConfig) -> Nanos {
     }
 }
 
-/// How long a new task may take to start running. If the service sets no deadline, the default applies. The start period of the
-/// service's health check extends that default.
+/// How long a new task may take to start running. If the service sets no deadline, the default applies. The
+/// start period of the service's health check extends that default.
 pub fn deadline(service: &Service) -> Nanos {
     let health = service.spec.task.container.healthcheck.as_ref();
     match labels::duration(&service.spec.labels, DEADLINE_LABEL) {
@@ -54,14 +56,15 @@ pub fn drain(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, DRAIN_LABEL).unwrap_or(DEFAULT_DRAIN)
 }
 
-/// Like [`drain`], for a task that stops because its volumes move. The default is shorter, because no other task serves new clients meanwhile.
+/// Like [`drain`], for a task that stops because its volumes move. The default is shorter, because no other
+/// task serves new clients meanwhile.
 pub fn drain_for_move(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, DRAIN_LABEL).unwrap_or(SECOND)
 }
 
-/// Whether the service's tasks count as running only once they listen on a port. Two conditions must hold. The service has no health
-/// check, and it either publishes a TCP port or updates with `start-first`. The second condition exists because the tasks of other
-/// services might never listen.
+/// Whether the service's tasks count as running only once they listen on a port. Two conditions must hold.
+/// The service has no health check, and it either publishes a TCP port or updates with `start-first`. The
+/// second condition exists because the tasks of other services might never listen.
 pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     let start_first = spec.update.is_some_and(|u| u.order() == UpdateOrder::StartFirst);
     let mut published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);

@@ -1,4 +1,5 @@
-//! Selects the root certificates that nodes trust and the root that signs. Handles rotations too (`docker swarm ca --rotate`).
+//! Selects the root certificates that nodes trust and the root that signs. Handles rotations too
+//! (`docker swarm ca --rotate`).
 
 use ring::digest::{SHA256, digest as sha};
 use skep_model::Cluster;
@@ -8,7 +9,8 @@ pub fn digest(pem: &str) -> Vec<u8> {
     sha(&SHA256, pem.as_bytes()).as_ref().to_vec()
 }
 
-/// The root certificates that nodes trust, as PEM. A rotation keeps both roots trusted, so that nodes never refuse each other.
+/// The root certificates that nodes trust, as PEM. A rotation keeps both roots trusted, so that nodes never
+/// refuse each other.
 pub fn trusted(cluster: &Cluster) -> String {
     match &cluster.root_rotation {
         Some(rotation) => format!("{}{}", cluster.root_ca_cert, rotation.ca_cert),

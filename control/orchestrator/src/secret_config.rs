@@ -1,5 +1,6 @@
-//! Limits the names and sizes of secrets and configs. Checks that a service refers only to existing secrets and configs, and that each
-//! has its own target file. Selects the secrets and configs that a node needs. `control/model/src/secret_config.rs` defines their records.
+//! Limits the names and sizes of secrets and configs. Checks that a service refers only to existing secrets
+//! and configs, and that each has its own target file. Selects the secrets and configs that a node needs.
+//! `control/model/src/secret_config.rs` defines their records.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use crate::state::ClusterState;
 
 const MAX_NAME_LEN: usize = 64;
 
-/// A secret or config must be smaller than this many bytes (swarmkit api/validation/secrets.go, manager/controlapi/config.go).
+/// A secret or config must be smaller than this many bytes (swarmkit api/validation/secrets.go,
+/// manager/controlapi/config.go).
 fn size_limit(kind: PayloadKind) -> usize {
     match kind {
         PayloadKind::Secret => 500 * 1024,
@@ -18,7 +20,8 @@ fn size_limit(kind: PayloadKind) -> usize {
     }
 }
 
-/// Checks the name and size of a secret or config. Does not check templates: a task reports template errors when it uses the data.
+/// Checks the name and size of a secret or config. Does not check templates: a task reports template errors
+/// when it uses the data.
 pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection> {
     let name = spec.name.as_bytes();
     let (Some(first), Some(last)) = (name.first(), name.last()) else {
@@ -41,8 +44,8 @@ pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection
     Ok(())
 }
 
-/// Checks that each reference to a secret or config is complete and has its own target file (swarmkit manager/controlapi/service.go
-/// `validateSecretRefsSpec`).
+/// Checks that each reference to a secret or config is complete and has its own target file (swarmkit
+/// manager/controlapi/service.go `validateSecretRefsSpec`).
 pub fn check_targets(spec: &ContainerSpec) -> Result<(), Rejection> {
     let mut targets: BTreeMap<(PayloadKind, &str), &str> = BTreeMap::new();
     for (kind, reference) in references(spec) {
@@ -74,8 +77,8 @@ pub fn references(spec: &ContainerSpec) -> impl Iterator<Item = (PayloadKind, &P
     secrets.chain(spec.configs.iter().map(|r| (PayloadKind::Config, r)))
 }
 
-/// Checks that each referenced secret and config exists and has the expected name (swarmkit manager/controlapi/service.go
-/// `checkSecretExistence`).
+/// Checks that each referenced secret and config exists and has the expected name (swarmkit
+/// manager/controlapi/service.go `checkSecretExistence`).
 pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<(), Rejection> {
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let is_there = |r: &PayloadReference| {
@@ -95,7 +98,8 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
     Ok(())
 }
 
-/// The secrets and configs that a node needs for a task. Leaves out any that were removed after the task was created.
+/// The secrets and configs that a node needs for a task. Leaves out any that were removed after the task was
+/// created.
 pub fn assignments(state: &ClusterState, task: &Task) -> impl Iterator<Item = PayloadAssignment> {
     references(&task.spec.container).filter_map(|(kind, reference)| {
         let payload = state.payloads(kind).get(&reference.id)?;

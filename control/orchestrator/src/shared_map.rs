@@ -1,6 +1,10 @@
-//! A persistent sorted map: clones share their memory. Each log entry publishes a clone of the swarm's state, and the leader compares these clones. With a `BTreeMap`, both would cost time for every object instead of every changed object.
+//! A persistent sorted map: clones share their memory. Each log entry publishes a clone of the swarm's state,
+//! and the leader compares these clones. With a `BTreeMap`, both would cost time for every object instead of
+//! every changed object.
 //!
-//! The entries are stored in a B-tree (`shared_map/tree.rs`). Cloning takes constant time, and a write copies one path. A comparison skips the branches that both maps share. No persistent map on crates.io with a suitable licence can do that.
+//! The entries are stored in a B-tree (`shared_map/tree.rs`). Cloning takes constant time, and a write copies
+//! one path. A comparison skips the branches that both maps share. No persistent map on crates.io with a
+//! suitable licence can do that.
 
 mod tree;
 
@@ -50,12 +54,14 @@ impl<K, V> SharedMap<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// The entries from the first key for which `is_before` is false. `is_before` must be false for all later keys too.
+    /// The entries from the first key for which `is_before` is false. `is_before` must be false for all later
+    /// keys too.
     pub fn iter_from(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
         self.seek(|link| is_before(link.last_entry().0))
     }
 
-    /// The entries from the first key whose prefix is at least `prefix`. Faster than [`Self::iter_from`], because no key is read.
+    /// The entries from the first key whose prefix is at least `prefix`. Faster than [`Self::iter_from`],
+    /// because no key is read.
     pub fn iter_from_prefix(&self, prefix: Prefix) -> Iter<'_, K, V> {
         self.seek(|link| link.last < prefix)
     }
@@ -146,7 +152,8 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
         Some(old.last_entry().1.clone())
     }
 
-    /// Runs `change` on a list that holds the root. Then adds or removes levels, so that the root has at least two children or is a single entry.
+    /// Runs `change` on a list that holds the root. Then adds or removes levels, so that the root has at
+    /// least two children or is a single entry.
     fn modify_root<T>(&mut self, change: impl FnOnce(&mut Vec<Link<K, V>>) -> T) -> T {
         let mut top = Vec::from_iter(self.root.take());
         let result = change(&mut top);
@@ -168,8 +175,8 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
 }
 
 impl<K: Ord, T> SharedMap<K, Arc<T>> {
-    /// The keys whose objects differ, in order, each with its object in this map and its object in `new`. Objects are compared by
-    /// their addresses, so an object that was replaced by an equal one is listed too.
+    /// The keys whose objects differ, in order, each with its object in this map and its object in `new`.
+    /// Objects are compared by their addresses, so an object that was replaced by an equal one is listed too.
     pub fn changes_to<'a>(
         &'a self,
         new: &'a Self,
@@ -212,7 +219,8 @@ impl<K: Ord, T> SharedMap<K, Arc<T>> {
     }
 }
 
-/// An iterator over the keys or the values. An `impl Iterator` would keep the map borrowed until the end of its scope.
+/// An iterator over the keys or the values. An `impl Iterator` would keep the map borrowed until the end of
+/// its scope.
 pub type Projection<'a, K, V, T> = std::iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> &'a T>;
 
 pub struct Iter<'a, K, V> {

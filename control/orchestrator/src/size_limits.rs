@@ -1,7 +1,9 @@
-//! Limits how much one change may put into the Raft log and into the managers' memory. A worker must not be able to stop the managers
-//! with a huge report, and a typing mistake in `--replicas` must not use up their memory.
+//! Limits how much one change may put into the Raft log and into the managers' memory. A worker must not be
+//! able to stop the managers with a huge report, and a typing mistake in `--replicas` must not use up their
+//! memory.
 //!
-//! These limits are checked before a change is written to the log, never in `apply`. So they can change without a new feature level.
+//! These limits are checked before a change is written to the log, never in `apply`. So they can change
+//! without a new feature level.
 
 use prost::Message;
 use skep_model::*;
@@ -13,11 +15,15 @@ use crate::errors::invalid;
 pub const MAX_TASKS: u64 = 100_000;
 /// The max total size of one service's tasks, in bytes. In a snapshot, each task has a copy of the spec.
 const MAX_TASKS_BYTES: u64 = 256 << 20;
-/// The max size of any change, in bytes. An entry that does not fit into a message could never reach the other managers, and would block all later entries. The other half of the message is for the entries that are sent with it.
+/// The max size of any change, in bytes. An entry that does not fit into a message could never reach the
+/// other managers, and would block all later entries. The other half of the message is for the entries that
+/// are sent with it.
 const MAX_CHANGE_BYTES: usize = MAX_MESSAGE_SIZE / 2;
-/// The max size of a node's report about itself or about one task, in bytes. Legitimate reports have a few KiB.
+/// The max size of a node's report about itself or about one task, in bytes. Legitimate reports have a few
+/// KiB.
 const MAX_REPORT_BYTES: usize = 256 << 10;
-/// The max size of a plain container's names on a network, in bytes. Every node on that network receives the names.
+/// The max size of a plain container's names on a network, in bytes. Every node on that network receives the
+/// names.
 const MAX_ATTACHMENT_BYTES: usize = 16 << 10;
 /// The max length of a text in a report, in bytes. [`truncate_text`] truncates longer texts.
 const MAX_TEXT_BYTES: usize = 16 << 10;
@@ -53,8 +59,8 @@ pub fn check(change: &Change) -> Result<(), Rejection> {
     }
 }
 
-/// Refuses a service that wants more tasks than the managers can hold. The number of nodes is not known here, so a global service
-/// counts as one task.
+/// Refuses a service that wants more tasks than the managers can hold. The number of nodes is not known here,
+/// so a global service counts as one task.
 pub fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     let run = cron::job(spec).map_or(1, |job| job.max_concurrent.min(job.total_completions));
     let tasks = run.max(crate::state::replicas_of(spec));
@@ -73,7 +79,8 @@ pub fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Truncates a text from a node. A long error is legitimate, so it must not cause the whole report to be refused.
+/// Truncates a text from a node. A long error is legitimate, so it must not cause the whole report to be
+/// refused.
 pub fn truncate_text(text: &mut String) {
     const ELLIPSIS: &str = " [...]";
     if text.len() > MAX_TEXT_BYTES {

@@ -112,7 +112,8 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         ..Snapshot::default()
     }
     .encode_to_vec();
-    // The tasks are most of a large state, so they are not copied first. The fields stay in the order of their tags.
+    // The tasks are most of a large state, so they are not copied first. The fields stay in the order of
+    // their tags.
     for task in state.tasks.values() {
         prost::encoding::message::encode(TASKS_TAG, &**task, &mut bytes);
     }

@@ -1,5 +1,5 @@
-//! The swarm's state in memory, which is the same on all managers. The helper functions here build the names of tasks, and say which
-//! tasks get connections.
+//! The swarm's state in memory, which is the same on all managers. The helper functions here build the names
+//! of tasks, and say which tasks get connections.
 //!
 //! The state is the result of applying all commands in the Raft log.
 
@@ -13,8 +13,9 @@ pub use crate::subnet_cache::SubnetCache;
 pub use crate::table::{By, Table};
 use skep_model::*;
 
-/// The whole state of the swarm at one Raft index. Copies of the state share their memory, so the state is cheap to clone and publish
-/// after every batch of log entries. Use [`Table::by`] to find objects without reading all others.
+/// The whole state of the swarm at one Raft index. Copies of the state share their memory, so the state is
+/// cheap to clone and publish after every batch of log entries. Use [`Table::by`] to find objects without
+/// reading all others.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterState {
     /// Raft index of the last entry that was applied.
@@ -33,13 +34,13 @@ pub struct ClusterState {
     pub last_node_index: u32,
     /// The last Raft id that was assigned. It never decreases.
     pub last_raft_id: u64,
-    /// The last VNI that was assigned. The VNI of a removed network is not reused until the numbers wrap around, because the network's
-    /// tasks may still be stopping.
+    /// The last VNI that was assigned. The VNI of a removed network is not reused until the numbers wrap
+    /// around, because the network's tasks may still be stopping.
     pub last_vni: u32,
     /// The last index that was assigned to a floating IP. It never decreases.
     pub last_ingress_index: u32,
-    /// Recently freed addresses, by network id. [`Quarantine`] says when each may be reused. Subnets of removed networks are listed here
-    /// too, with an empty network id.
+    /// Recently freed addresses, by network id. [`Quarantine`] says when each may be reused. Subnets of
+    /// removed networks are listed here too, with an empty network id.
     pub quarantined: QuarantinedAddresses,
     /// A cache, which may be out of date. Read it through `address::taken`.
     pub subnet_cache: SubnetCache,
@@ -57,7 +58,8 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
-    /// The swarm's feature level, which selects the rules for commands ([`crate::feature_level`]). It is 0 before the first command.
+    /// The swarm's feature level, which selects the rules for commands ([`crate::feature_level`]). It is 0
+    /// before the first command.
     pub fn level(&self) -> u32 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.level)
     }
@@ -127,7 +129,8 @@ impl ClusterState {
     }
 }
 
-/// Returns the networks in the service's task template. If the template has no networks, uses the older field `spec.networks`.
+/// Returns the networks in the service's task template. If the template has no networks, uses the older field
+/// `spec.networks`.
 pub fn networks_of(spec: &ServiceSpec) -> &[NetworkAttachmentConfig] {
     if spec.task.networks.is_empty() {
         &spec.networks
@@ -163,7 +166,8 @@ pub fn is_job(spec: &ServiceSpec) -> bool {
     )
 }
 
-/// Whether the service's name resolves to a virtual IP (the default). With `dnsrr`, the name resolves to the tasks' addresses.
+/// Whether the service's name resolves to a virtual IP (the default). With `dnsrr`, the name resolves to the
+/// tasks' addresses.
 pub fn is_vip_mode(endpoint: Option<&EndpointSpec>) -> bool {
     endpoint.is_none_or(|e| e.mode() == EndpointMode::Vip)
 }
@@ -172,14 +176,16 @@ pub fn uses_ingress(ports: &[PortConfig]) -> bool {
     ports.iter().any(|p| p.publish_mode() == PublishMode::Ingress)
 }
 
-/// The name that users see for a node. This is its host name, or its id if the node has not reported a host name yet.
+/// The name that users see for a node. This is its host name, or its id if the node has not reported a host
+/// name yet.
 pub fn node_name(node: &Node) -> &str {
     let name = node.description.as_ref().map_or("", |d| d.hostname.as_str());
     if name.is_empty() { &node.id } else { name }
 }
 
-/// Builds the container's name as Swarm does (swarmkit api/naming/naming.go). If the slot is 0, the node's id replaces the slot
-/// number. Tasks of global services have slot 0, and so does the first task of a replicated job.
+/// Builds the container's name as Swarm does (swarmkit api/naming/naming.go). If the slot is 0, the node's id
+/// replaces the slot number. Tasks of global services have slot 0, and so does the first task of a replicated
+/// job.
 pub fn task_name(task: &Task) -> String {
     let slot = task.slot.to_string();
     let slot_or_node = if task.slot == 0 { &task.node_id } else { &slot };
@@ -202,12 +208,14 @@ pub fn slot_key_of(task: &Task) -> SlotKey<'_> {
     }
 }
 
-/// Whether the managers still want the task to run. Its desired state is then at most RUNNING (at most COMPLETE for a job).
+/// Whether the managers still want the task to run. Its desired state is then at most RUNNING (at most
+/// COMPLETE for a job).
 pub fn is_wanted(task: &Task) -> bool {
     task.desired_state <= TaskState::Complete as i32
 }
 
-/// Whether the scheduler has assigned the task. Checking `node_id` is not enough, because global tasks have a node id from the start.
+/// Whether the scheduler has assigned the task. Checking `node_id` is not enough, because global tasks have a
+/// node id from the start.
 pub fn is_assigned(task: &Task) -> bool {
     !task.node_id.is_empty() && task.status.state >= TaskState::Assigned as i32
 }
@@ -217,7 +225,8 @@ pub fn is_completed(task: &Task) -> bool {
     task.job_iteration.is_some() && task.status.state == TaskState::Complete as i32
 }
 
-/// Whether the task occupies its slot, so that no other task may be created there. In a global service, the task occupies its node.
+/// Whether the task occupies its slot, so that no other task may be created there. In a global service, the
+/// task occupies its node.
 pub fn occupies_slot(task: &Task) -> bool {
     is_wanted(task) && !is_completed(task)
 }
@@ -232,7 +241,8 @@ pub fn is_evicted(task: &Task) -> bool {
     task.evicted_from != 0
 }
 
-/// The task's real state on its node. This differs from `status.state` for an evicted task, which shows REJECTED while it still runs.
+/// The task's real state on its node. This differs from `status.state` for an evicted task, which shows
+/// REJECTED while it still runs.
 pub fn observed_state(task: &Task) -> i32 {
     if is_evicted(task) {
         task.evicted_from
@@ -241,14 +251,16 @@ pub fn observed_state(task: &Task) -> i32 {
     }
 }
 
-/// Whether the task still holds its IP addresses. A task loses them when it ends, or when it is cancelled before it gets a node.
+/// Whether the task still holds its IP addresses. A task loses them when it ends, or when it is cancelled
+/// before it gets a node.
 pub fn holds_addresses(task: &Task) -> bool {
     !has_ended(task) && (is_wanted(task) || is_assigned(task))
 }
 
-/// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is absent, `Some(true)` if it is
-/// draining, and `Some(false)` otherwise. The tables hold only running tasks on nodes that are not down. A task that was told to stop
-/// before it ran is never added. DNS also has some starting tasks: see [`TaskStatus::resolves_early`].
+/// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is
+/// absent, `Some(true)` if it is draining, and `Some(false)` otherwise. The tables hold only running tasks on
+/// nodes that are not down. A task that was told to stop before it ran is never added. DNS also has some
+/// starting tasks: see [`TaskStatus::resolves_early`].
 pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
     let runs = observed_state(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
     let draining = !is_wanted(task) || is_evicted(task);

@@ -1,4 +1,5 @@
-//! Caches the parsed subnets and node addresses, for the search for a free subnet. The state stores them as strings, and parsing them for thousands of networks and nodes takes milliseconds.
+//! Caches the parsed subnets and node addresses, for the search for a free subnet. The state stores them as
+//! strings, and parsing them for thousands of networks and nodes takes milliseconds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,15 +14,16 @@ use crate::shared_map::Records;
 /// The reference count of each IP network.
 type Counts = Arc<BTreeMap<IpNet, usize>>;
 
-/// A cache that is derived from an earlier state, and never persisted. The result of [`SubnetCache::after`] does not depend on which state that was.
+/// A cache that is derived from an earlier state, and never persisted. The result of [`SubnetCache::after`]
+/// does not depend on which state that was.
 #[derive(Clone, Default)]
 pub struct SubnetCache {
     nodes: Records<Node>,
     networks: Records<Network>,
     /// The subnets of the swarm's networks, and the addresses of its nodes.
     pub(super) used: Counts,
-    /// The hosts' local networks, which are not part of the swarm. If a swarm subnet overlaps such a network, either containers cannot
-    /// reach that network or the node cannot create the overlay.
+    /// The hosts' local networks, which are not part of the swarm. If a swarm subnet overlaps such a network,
+    /// either containers cannot reach that network or the node cannot create the overlay.
     pub(super) local: Counts,
 }
 
@@ -106,7 +108,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// A manager that has started from a snapshot has no cache, and must choose the same subnets as the others.
+        /// A manager that has started from a snapshot has no cache, and must choose the same subnets as the
+        /// others.
         #[test]
         fn the_cache_does_not_change_the_result(steps in prop::collection::vec((0..5_u8, 0..3_u8, 0..3_u8), 0..40)) {
             let (mut nodes, mut networks, mut cache) = <(Records<Node>, Records<Network>, SubnetCache)>::default();

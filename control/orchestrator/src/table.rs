@@ -1,4 +1,6 @@
-//! Stores objects by id, with a secondary index for other keys, such as the node of a task. `indexes.rs` defines the keys of each kind of object. The index is derived from the objects: it is not persisted, and changing it needs no new feature level.
+//! Stores objects by id, with a secondary index for other keys, such as the node of a task. `indexes.rs`
+//! defines the keys of each kind of object. The index is derived from the objects: it is not persisted, and
+//! changing it needs no new feature level.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -48,7 +50,8 @@ pub enum By {
 }
 
 impl By {
-    /// Whether the index holds the objects themselves. That makes reading faster, but each change of an object must then write to the index.
+    /// Whether the index holds the objects themselves. That makes reading faster, but each change of an
+    /// object must then write to the index.
     fn holds_objects(self) -> bool {
         self == By::Service
     }
@@ -62,7 +65,8 @@ pub trait Indexed: Clone {
 /// An entry of the index. The entries of one key are adjacent, ordered by id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    /// The hash of `by` and `text`. It only determines the order of the entries, so other builds may use another hash function.
+    /// The hash of `by` and `text`. It only determines the order of the entries, so other builds may use
+    /// another hash function.
     hash: u64,
     id: Box<str>,
     by: By,
@@ -177,7 +181,8 @@ fn hash(by: By, text: &str) -> u64 {
     hasher.finish()
 }
 
-/// An object that is being changed. The object is copied at the first write, so an object that is only read stays the same.
+/// An object that is being changed. The object is copied at the first write, so an object that is only read
+/// stays the same.
 pub struct Edit<'a, T: Indexed> {
     table: &'a mut Table<T>,
     id: String,
@@ -253,7 +258,8 @@ impl<T: Indexed> Extend<(String, Arc<T>)> for Table<T> {
     }
 }
 
-/// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index follows the changes.
+/// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index
+/// follows the changes.
 impl<T: PartialEq> PartialEq for Table<T> {
     fn eq(&self, other: &Self) -> bool {
         let is_fresh = |(key, record): (&Key, &Option<Arc<T>>)| {

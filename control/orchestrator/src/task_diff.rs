@@ -1,5 +1,5 @@
-//! Decides which changes to a service require new tasks. For example, a new replica count or new service labels replace no task.
-//! `plan/update.rs` replaces the tasks.
+//! Decides which changes to a service require new tasks. For example, a new replica count or new service
+//! labels replace no task. `plan/update.rs` replaces the tasks.
 //!
 //! In Swarm: swarmkit manager/orchestrator/task.go `IsTaskDirty`.
 
@@ -9,7 +9,8 @@ use crate::gateway::is_gateway;
 use crate::state::{is_vip_mode, networks_of, uses_ingress};
 use crate::{constraint, defaults};
 
-/// Whether the task's template and endpoint match the service's spec. If not, the task must be replaced. These changes are ignored:
+/// Whether the task's template and endpoint match the service's spec. If not, the task must be replaced.
+/// These changes are ignored:
 /// - a new placement, if the task's node meets the new constraints,
 /// - new registry credentials, once the image has been pulled,
 /// - default values that are now explicit, because a client read the spec with defaults and sent it back.
@@ -30,8 +31,9 @@ fn endpoint_of(endpoint: Option<&EndpointSpec>) -> (bool, &[PortConfig]) {
     (is_vip_mode(endpoint), ports)
 }
 
-/// A service's spec can list networks outside of the task template. Returns whether the task is on those networks. Skips the ingress
-/// network, which comes first in a task with published ports. Gateway tasks always match, because they join networks while they run.
+/// A service's spec can list networks outside of the task template. Returns whether the task is on those
+/// networks. Skips the ingress network, which comes first in a task with published ports. Gateway tasks
+/// always match, because they join networks while they run.
 fn same_networks(service: &Service, task: &Task) -> bool {
     if !service.spec.task.networks.is_empty() || is_gateway(&service.spec) {
         return true;

@@ -1,11 +1,12 @@
-//! Expands templates in services, secrets and configs, and defines the values that templates can use, such as `{{.Node.Hostname}}`.
-//! `template/spec.rs` lists the options that allow templates. Functions are in `template/functions.rs`, limits in `template/exec.rs`.
+//! Expands templates in services, secrets and configs, and defines the values that templates can use, such as
+//! `{{.Node.Hostname}}`. `template/spec.rs` lists the options that allow templates. Functions are in
+//! `template/functions.rs`, limits in `template/exec.rs`.
 //!
-//! The syntax is a subset of Go's text/template. It has what Swarm's users need: fields, variables, pipelines, `if`, `with`, `range`
-//! and Swarm's functions. `define`, `template` and `block` are refused.
+//! The syntax is a subset of Go's text/template. It has what Swarm's users need: fields, variables,
+//! pipelines, `if`, `with`, `range` and Swarm's functions. `define`, `template` and `block` are refused.
 //!
-//! `lex` splits a text into tokens, `parse` builds a tree, and `run` evaluates the tree. Error texts are the same as in Go,
-//! because users search for them.
+//! `lex` splits a text into tokens, `parse` builds a tree, and `run` evaluates the tree. Error texts are the
+//! same as in Go, because users search for them.
 
 mod exec;
 mod functions;

@@ -1,7 +1,9 @@
-//! Checks a service's name, mode, ports, minimum CPU and memory ("invalid memory value ..."), and restart and update settings. Also
-//! checks network names, and warns about options that have no effect. `validate/container.rs` checks the container's options.
+//! Checks a service's name, mode, ports, minimum CPU and memory ("invalid memory value ..."), and restart and
+//! update settings. Also checks network names, and warns about options that have no effect.
+//! `validate/container.rs` checks the container's options.
 //!
-//! These checks do not need the swarm's state. If swarmkit (manager/controlapi) has the same check, Skep uses the same error text.
+//! These checks do not need the swarm's state. If swarmkit (manager/controlapi) has the same check, Skep uses
+//! the same error text.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,11 +20,12 @@ const MIN_NANO_CPUS: i64 = 1_000_000;
 /// The smallest memory limit or reservation, in bytes.
 const MIN_MEMORY: i64 = 4 * 1024 * 1024;
 const MAX_NAME_LEN: usize = 63;
-/// The scheduler recurses once for each `--placement-pref`, so their number must not exhaust the leader's stack.
+/// The scheduler recurses once for each `--placement-pref`, so their number must not exhaust the leader's
+/// stack.
 const MAX_PREFERENCES: usize = 32;
 
-/// Checks a service or network name. It must match `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$` and have at most 63 characters (swarmkit
-/// manager/controlapi/common.go).
+/// Checks a service or network name. It must match `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$` and have at most 63
+/// characters (swarmkit manager/controlapi/common.go).
 pub fn name(name: &str) -> Result<(), Rejection> {
     if name.is_empty() {
         return Err(invalid("meta: name must be provided"));
@@ -122,7 +125,8 @@ fn resources(nano_cpus: i64, memory: i64) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Formats a number as Go's `%g` does. Numbers below 0.0001, and numbers of a million or more, get an exponent.
+/// Formats a number as Go's `%g` does. Numbers below 0.0001, and numbers of a million or more, get an
+/// exponent.
 fn format_go_float(number: f64) -> String {
     let size = number.abs();
     if size != 0.0 && !(1e-4..1e6).contains(&size) {
@@ -184,7 +188,8 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
-/// Follows swarmkit manager/controlapi/service.go `validateUpdate`. The errors say "update" even for rollback settings.
+/// Follows swarmkit manager/controlapi/service.go `validateUpdate`. The errors say "update" even for rollback
+/// settings.
 fn update(config: &UpdateConfig) -> Result<(), Rejection> {
     if config.delay < 0 {
         return Err(invalid("TaskSpec: update-delay cannot be negative"));

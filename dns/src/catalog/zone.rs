@@ -1,7 +1,7 @@
 //! The hickory zone handler for one of the swarm's zones. Chooses the records and their TTL.
 //!
-//! Hickory's `InMemoryZoneHandler` does not fit: it scans the whole zone for each negative answer, which makes floods expensive, and
-//! it always returns addresses in the same order.
+//! Hickory's `InMemoryZoneHandler` does not fit: it scans the whole zone for each negative answer, which
+//! makes floods expensive, and it always returns addresses in the same order.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -24,7 +24,8 @@ use crate::zones::{Entry, Names, SERVER};
 /// The TTL of all answers, including negative ones. A client may call a dead node for this many seconds.
 pub const TTL_S: u32 = 5;
 
-/// Hickory sets TC if the additional section overflows, which would send the client to TCP without need (RFC 2181, section 9).
+/// Hickory sets TC if the additional section overflows, which would send the client to TCP without need (RFC
+/// 2181, section 9).
 const MAX_ADDITIONALS: usize = 8;
 
 pub struct Zone {
@@ -112,7 +113,8 @@ impl Zone {
             .collect()
     }
 
-    /// Returns the SOA record. Its last number is the TTL of negative answers (RFC 2308). The other numbers do not matter, because no server transfers the zone.
+    /// Returns the SOA record. Its last number is the TTL of negative answers (RFC 2308). The other numbers
+    /// do not matter, because no server transfers the zone.
     fn soa(&self) -> RData {
         let server = self.qualify_or_origin(SERVER);
         let admin = self.qualify_or_origin("hostmaster");

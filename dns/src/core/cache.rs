@@ -1,7 +1,8 @@
-//! Caches answers of other name servers, including negative answers. Limits how long an answer is cached and how many records it may
-//! have. `reply_cache.rs` caches the replies that come from the node's own table.
+//! Caches answers of other name servers, including negative answers. Limits how long an answer is cached and
+//! how many records it may have. `reply_cache.rs` caches the replies that come from the node's own table.
 //!
-//! The cache only absorbs repeated queries, such as one name that many containers look up in the same second. Entries live for seconds.
+//! The cache only absorbs repeated queries, such as one name that many containers look up in the same second.
+//! Entries live for seconds.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -57,7 +58,8 @@ impl Cache {
         Some(message)
     }
 
-    /// Caches an answer if it is cacheable. If the cache is full of unexpired entries, the new answer is dropped: the entries expire within `MAX_AGE`, and a flood of random names must not evict useful ones.
+    /// Caches an answer if it is cacheable. If the cache is full of unexpired entries, the new answer is
+    /// dropped: the entries expire within `MAX_AGE`, and a flood of random names must not evict useful ones.
     pub fn put(&mut self, query: &Query, message: &Message, now: Duration) {
         let Some(age) = cache_duration(message) else {
             return;
@@ -100,7 +102,8 @@ fn cache_duration(message: &Message) -> Option<Duration> {
             let ttl_s = message.answers.iter().map(|record| record.ttl).min()?;
             Duration::from_secs(u64::from(ttl_s)).min(MAX_AGE)
         }
-        // RFC 2308 section 5: cache for the lesser of the SOA's TTL and its minimum field, and not at all without an SOA.
+        // RFC 2308 section 5: cache for the lesser of the SOA's TTL and its minimum field, and not at all
+        // without an SOA.
         ResponseCode::NoError | ResponseCode::NXDomain => {
             let ttl_s = message.authorities.iter().find_map(|record| match &record.data {
                 RData::SOA(soa) => Some(record.ttl.min(soa.minimum)),

@@ -1,15 +1,17 @@
-//! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which names are forwarded to
-//! other servers. `agent/network/src/core/dns_records.rs` decides which names exist and which containers may ask other servers.
+//! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which
+//! names are forwarded to other servers. `agent/network/src/core/dns_records.rs` decides which names exist
+//! and which containers may ask other servers.
 //!
-//! The look-up follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the whole name in each of the
-//! client's networks, in order. It then splits the name into `name.network` at each dot, starting from the right. The aliases of
-//! `--link` come before other names.
+//! The look-up follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the whole
+//! name in each of the client's networks, in order. It then splits the name into `name.network` at each dot,
+//! starting from the right. The aliases of `--link` come before other names.
 
 use std::net::IpAddr;
 
 use crate::table::{Client, Table, Zone};
 
-/// The TTL of answers from the table, in seconds. It is short, because a client that caches longer keeps calling a task that has stopped.
+/// The TTL of answers from the table, in seconds. It is short, because a client that caches longer keeps
+/// calling a task that has stopped.
 pub const TTL_S: u32 = 2;
 
 /// The queried record type, reduced to the cases that the table distinguishes.
@@ -21,7 +23,8 @@ pub enum QueryKind {
     Any,
     /// As in Swarm, a known name has no MX record. Mail for that name then goes to the container.
     Mx,
-    /// A type that the table never holds, such as TXT or SOA. It is forwarded even for a known name, which may also be a public one.
+    /// A type that the table never holds, such as TXT or SOA. It is forwarded even for a known name, which
+    /// may also be a public one.
     Other,
 }
 
@@ -55,7 +58,8 @@ pub fn lookup(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> L
     let Some(client) = table.clients.get(&client.to_canonical()) else {
         return LookupResult::Refused;
     };
-    // A container's own DNS server is queried from inside the container, so this reaches nothing that the container cannot reach.
+    // A container's own DNS server is queried from inside the container, so this reaches nothing that the
+    // container cannot reach.
     let may_forward = !client.internal_only || client.resolver.is_some();
     let found = match query {
         TableQuery::Name {
@@ -138,7 +142,8 @@ fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<Looku
     })
 }
 
-/// Fisher-Yates shuffle. A rotation would not be enough: the successor of a dead address would get all of its clients.
+/// Fisher-Yates shuffle. A rotation would not be enough: the successor of a dead address would get all of its
+/// clients.
 pub fn shuffle(addresses: &mut [IpAddr], seed: u64) {
     let mut state = seed;
     for last in (1..addresses.len()).rev() {

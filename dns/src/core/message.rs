@@ -1,5 +1,6 @@
-//! Parses a DNS query and writes the reply. Sets error codes such as REFUSED or NOTIMP, and truncates replies that are too large for
-//! UDP. `lookup.rs` chooses the addresses for containers. Valid queries of outside clients go to `../catalog.rs`.
+//! Parses a DNS query and writes the reply. Sets error codes such as REFUSED or NOTIMP, and truncates replies
+//! that are too large for UDP. `lookup.rs` chooses the addresses for containers. Valid queries of outside
+//! clients go to `../catalog.rs`.
 
 use std::net::IpAddr;
 
@@ -10,9 +11,11 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use super::lookup::{LookupResult, QueryKind, TTL_S, TableQuery, lookup};
 use crate::table::Table;
 
-/// The UDP payload size that avoids fragmentation (DNS flag day 2020), in bytes. This server also advertises it with EDNS.
+/// The UDP payload size that avoids fragmentation (DNS flag day 2020), in bytes. This server also advertises
+/// it with EDNS.
 pub const UDP_PAYLOAD: u16 = 1232;
-/// Max query size in bytes. Real queries are far shorter. A longer datagram is truncated, and then rejected as malformed.
+/// Max query size in bytes. Real queries are far shorter. A longer datagram is truncated, and then rejected
+/// as malformed.
 pub const MAX_QUERY_SIZE: usize = 4096;
 const HEADER_LEN: usize = 12;
 /// Size of the shortest record in bytes: the root name, type, class, TTL and length.
@@ -55,7 +58,8 @@ pub(crate) fn parse_query(
         return Err(None);
     }
     let malformed = || Some(bare_reply(header, ResponseCode::FormErr));
-    // Check the counts before parsing, because the parser allocates for as many questions and records as the header claims.
+    // Check the counts before parsing, because the parser allocates for as many questions and records as the
+    // header claims.
     let count = |at: usize| usize::from(u16::from_be_bytes([header[at], header[at + 1]]));
     if count(4) != 1 || (count(6) + count(8) + count(10)) * MIN_RECORD_SIZE > bytes.len() {
         return Err(malformed());
@@ -81,7 +85,9 @@ pub(crate) fn edns() -> Edns {
     edns
 }
 
-/// Returns an empty reply with the TC bit, which makes the client retry over TCP. It is never longer than the query. Returns `None` if the query would fail over TCP too, or if its name is compressed, which would make the reply longer.
+/// Returns an empty reply with the TC bit, which makes the client retry over TCP. It is never longer than the
+/// query. Returns `None` if the query would fail over TCP too, or if its name is compressed, which would make
+/// the reply longer.
 pub fn truncated_reply(bytes: &[u8]) -> Option<Vec<u8>> {
     let request = parse_query(bytes, Transport::Udp, false).ok()?;
     let mut message = request.response(ResponseCode::NoError);
@@ -94,7 +100,8 @@ pub fn is_format_error(reply: &[u8]) -> bool {
     reply.len() == HEADER_LEN && reply[3] == ResponseCode::FormErr.low()
 }
 
-/// Answers the query in `bytes` from the table, or says that it must be forwarded. `seed` determines the order of the addresses.
+/// Answers the query in `bytes` from the table, or says that it must be forwarded. `seed` determines the
+/// order of the addresses.
 pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport, seed: u64) -> Action {
     let request = match parse_query(bytes, transport, true) {
         Ok(request) => request,
@@ -134,7 +141,8 @@ fn to_table_query(query: &Query) -> TableQuery {
         RecordType::MX => QueryKind::Mx,
         _ => QueryKind::Other,
     };
-    // `to_ascii` escapes special bytes, including a dot within a label, so the text cannot match a different name.
+    // `to_ascii` escapes special bytes, including a dot within a label, so the text cannot match a different
+    // name.
     let mut name = query.name().to_ascii();
     if name.ends_with('.') {
         name.pop();
@@ -178,14 +186,16 @@ impl Request {
         message
     }
 
-    /// Encodes an upstream's answer as the reply to this request, with the request's id, question and size limit.
+    /// Encodes an upstream's answer as the reply to this request, with the request's id, question and size
+    /// limit.
     pub fn relay(&self, upstream: &Message) -> Vec<u8> {
         let mut message = self.response(upstream.metadata.response_code);
         message.answers.clone_from(&upstream.answers);
         message.authorities.clone_from(&upstream.authorities);
         message.additionals.clone_from(&upstream.additionals);
         for record in &mut message.answers {
-            // The upstream query had a randomized case, so restore the client's spelling. The comparison ignores case.
+            // The upstream query had a randomized case, so restore the client's spelling. The comparison
+            // ignores case.
             if record.name == *self.query.name() {
                 record.name = self.query.name().clone();
             }
@@ -236,7 +246,9 @@ impl Request {
         message
     }
 
-    /// Encodes a message within the size limit. Drops records from the end until it fits, and sets TC if an answer record was dropped. Resolvers without TCP support (musl before 1.2.4) use the remaining answers.
+    /// Encodes a message within the size limit. Drops records from the end until it fits, and sets TC if an
+    /// answer record was dropped. Resolvers without TCP support (musl before 1.2.4) use the remaining
+    /// answers.
     fn encode(&self, mut message: Message) -> Vec<u8> {
         loop {
             let Ok(bytes) = message.to_vec() else {

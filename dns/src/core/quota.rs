@@ -1,6 +1,8 @@
-//! Limits how many queries a client outside the swarm may send, and handles excess queries. An IPv6 /64 counts as one client.
+//! Limits how many queries a client outside the swarm may send, and handles excess queries. An IPv6 /64
+//! counts as one client.
 //!
-//! The source address of a UDP query may be forged. UDP therefore has a separate quota, and cannot use up a client's TCP quota.
+//! The source address of a UDP query may be forged. UDP therefore has a separate quota, and cannot use up a
+//! client's TCP quota.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,7 +11,8 @@ use skep_common::limiter::Source;
 
 /// Max queries per second from one client. Caching resolvers send far fewer.
 const CLIENT_RATE: u64 = 500;
-/// Max full UDP responses per second to all clients of a /24 or /48. This stops an attacker from flooding a network by spoofing many of its addresses.
+/// Max full UDP responses per second to all clients of a /24 or /48. This stops an attacker from flooding a
+/// network by spoofing many of its addresses.
 const NETWORK_RATE: u64 = 5000;
 /// The burst size, in seconds' worth of the rate.
 const BURST_S: u64 = 2;
@@ -19,7 +22,8 @@ const MAX_CLIENTS: usize = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Respond,
-    /// Send only a truncated reply. It gives a spoofing attacker no amplification, and a real client retries over TCP.
+    /// Send only a truncated reply. It gives a spoofing attacker no amplification, and a real client retries
+    /// over TCP.
     Truncate,
     Ignore,
 }
@@ -49,7 +53,8 @@ impl Quota {
         }
     }
 
-    /// Charges a client's TCP quota for work that is worth `cost` queries. Returns false if the client has to wait.
+    /// Charges a client's TCP quota for work that is worth `cost` queries. Returns false if the client has to
+    /// wait.
     pub fn spend(&mut self, client: Source, cost: u64, now: Duration) -> bool {
         self.connections.bucket(client, now).spend(cost)
     }
@@ -92,7 +97,8 @@ impl<const PER_SECOND: u64> Buckets<PER_SECOND> {
         bucket.tokens.saturating_add(gained).min(Self::CAPACITY)
     }
 
-    /// Evicts the clients whose buckets are full again. If that frees too little, the source addresses are spoofed, and all clients are evicted.
+    /// Evicts the clients whose buckets are full again. If that frees too little, the source addresses are
+    /// spoofed, and all clients are evicted.
     fn evict(&mut self, now: Duration) {
         self.0
             .retain(|_, bucket| Self::tokens_at(bucket, now) < Self::CAPACITY);

@@ -1,4 +1,5 @@
-//! Caches a limited number of replies from the node's own table until the table changes. `cache.rs` caches answers of other servers.
+//! Caches a limited number of replies from the node's own table until the table changes. `cache.rs` caches
+//! answers of other servers.
 //!
 //! Tasks look up the same few names again and again. A client that repeats a query gets the same reply.
 
@@ -17,7 +18,8 @@ const ID_LEN: usize = 2;
 /// Caches encoded replies, keyed by client and by the query without its id.
 #[derive(Debug, Default)]
 pub struct ReplyCache {
-    /// The table that the replies came from. The reference is weak, because each idle listener would otherwise keep an old table in memory.
+    /// The table that the replies came from. The reference is weak, because each idle listener would
+    /// otherwise keep an old table in memory.
     table: Weak<Table>,
     count: usize,
     entries: HashMap<IpAddr, HashMap<Vec<u8>, Vec<u8>>>,
@@ -58,7 +60,8 @@ impl ReplyCache {
     }
 }
 
-/// Whether a reply is authoritative (so not from upstream) and has at most one answer. Several answers are shuffled for each query.
+/// Whether a reply is authoritative (so not from upstream) and has at most one answer. Several answers are
+/// shuffled for each query.
 fn is_cacheable(reply: &[u8]) -> bool {
     reply.len() > 8 && reply[2] & 4 != 0 && reply[6] == 0 && reply[7] <= 1
 }

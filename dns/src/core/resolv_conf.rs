@@ -1,4 +1,5 @@
-//! Parses resolv.conf to find the upstream name servers, and limits how many are used. `io/upstream.rs` queries them.
+//! Parses resolv.conf to find the upstream name servers, and limits how many are used. `io/upstream.rs`
+//! queries them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -6,7 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 const MAX_SERVERS: usize = 3;
 const PORT: u16 = 53;
 
-/// Returns the first three name servers of a resolv.conf, in order (resolv.conf(5)). Loopback servers are kept, because the forwarder runs on the node itself. Scoped IPv6 addresses and invalid addresses are skipped.
+/// Returns the first three name servers of a resolv.conf, in order (resolv.conf(5)). Loopback servers are
+/// kept, because the forwarder runs on the node itself. Scoped IPv6 addresses and invalid addresses are
+/// skipped.
 pub fn parse_nameservers(resolv_conf: &str) -> Vec<SocketAddr> {
     resolv_conf
         .lines()

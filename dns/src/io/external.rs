@@ -1,5 +1,6 @@
-//! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858). Limits the number of
-//! connections, and reports ports that are in use. `catalog.rs` makes the answers, and `core/quota.rs` limits their rate.
+//! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858).
+//! Limits the number of connections, and reports ports that are in use. `catalog.rs` makes the answers, and
+//! `core/quota.rs` limits their rate.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -66,7 +67,8 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Binds all ports on `address`. The address need not be on this node yet, because a floating IP may arrive at any time.
+    /// Binds all ports on `address`. The address need not be on this node yet, because a floating IP may
+    /// arrive at any time.
     ///
     /// # Errors
     /// Another process has one of the ports.
@@ -118,7 +120,8 @@ fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
         }
     }
     if kind == Type::STREAM {
-        // SO_REUSEADDR lets a restart bind despite connections in TIME_WAIT. On UDP, it would hide that another process has the port.
+        // SO_REUSEADDR lets a restart bind despite connections in TIME_WAIT. On UDP, it would hide that
+        // another process has the port.
         socket.set_reuse_address(true)?;
     } else {
         send_buffer::enlarge(&socket)?;
@@ -207,7 +210,8 @@ impl Connection<'_> {
         }
     }
 
-    /// Delays a client that is above its quota. Refusing would be worse, because a resolver passes a refusal on to its own clients.
+    /// Delays a client that is above its quota. Refusing would be worse, because a resolver passes a refusal
+    /// on to its own clients.
     async fn wait_for_quota(&self, cost: u64) {
         while !self.responder.spend(self.client, cost) {
             sleep(THROTTLE_DELAY).await;
@@ -249,7 +253,8 @@ impl Responder {
             Verdict::Truncate => truncated_reply(query)?,
             Verdict::Ignore => return None,
         };
-        // After one forged datagram, this server and a server of another protocol would send each other errors forever.
+        // After one forged datagram, this server and a server of another protocol would send each other
+        // errors forever.
         let may_loop = client.port() < FIRST_CLIENT_PORT && is_format_error(&reply);
         (!may_loop).then_some(reply)
     }

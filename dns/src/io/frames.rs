@@ -1,5 +1,5 @@
-//! Reads and writes length-prefixed DNS messages on a connection (RFC 7766). Sets how long a client may take to send a query and to
-//! read a reply.
+//! Reads and writes length-prefixed DNS messages on a connection (RFC 7766). Sets how long a client may take
+//! to send a query and to read a reply.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Opens sockets to other name servers. A socket is opened either on the node or in a container's network namespace, where Docker's
-//! own resolver answers. Sockets in a container get a firewall mark, so that firewall rules skip them.
+//! Opens sockets to other name servers. A socket is opened either on the node or in a container's network
+//! namespace, where Docker's own resolver answers. Sockets in a container get a firewall mark, so that
+//! firewall rules skip them.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +15,8 @@ use tokio::sync::oneshot;
 
 use crate::table::ContainerResolver;
 
-/// The SO_MARK ("skdn") of queries that this server sends from inside a container's namespace. The rules there that redirect the container's queries to this server skip packets with this mark.
+/// The SO_MARK ("skdn") of queries that this server sends from inside a container's namespace. The rules
+/// there that redirect the container's queries to this server skip packets with this mark.
 pub const CONTAINER_QUERY_MARK: u32 = 0x736b_646e;
 
 /// A name server, and the network namespace from which it is queried.
@@ -63,7 +65,8 @@ impl Target<'_> {
     }
 }
 
-/// Opens a socket in the container's namespace. This uses a short-lived thread, because a thread stays in the namespace that it has entered. The socket stays in that namespace too.
+/// Opens a socket in the container's namespace. This uses a short-lived thread, because a thread stays in the
+/// namespace that it has entered. The socket stays in that namespace too.
 async fn open_in_namespace(server: &ContainerResolver, kind: SockType) -> io::Result<OwnedFd> {
     let (sender, made) = oneshot::channel();
     let server = server.clone();

@@ -1,4 +1,5 @@
-//! Serves DNS queries of containers over TCP. Limits the connections in total and per client. `frames.rs` closes idle connections.
+//! Serves DNS queries of containers over TCP. Limits the connections in total and per client. `frames.rs`
+//! closes idle connections.
 //!
 //! A connection may carry several queries, answered in order (RFC 7766).
 

@@ -1,5 +1,5 @@
-//! Serves DNS queries over UDP. Limits the size of a query, and yields to other tasks after a batch of queries. `core/message.rs`
-//! limits the reply size.
+//! Serves DNS queries over UDP. Limits the size of a query, and yields to other tasks after a batch of
+//! queries. `core/message.rs` limits the reply size.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -17,13 +17,15 @@ use crate::core::message::{MAX_QUERY_SIZE, Transport};
 use crate::core::reply_cache::ReplyCache;
 use crate::service::{Origin, Resolution, Service};
 
-/// Delay before the socket is read again after an error, so that a persistent error does not cause a busy loop.
+/// Delay before the socket is read again after an error, so that a persistent error does not cause a busy
+/// loop.
 pub const ERROR_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Max queries to handle in a row before yielding to other tasks.
 pub const BATCH_SIZE: usize = 64;
 
-/// Serves until `stop` is cancelled, then finishes the pending upstream queries. Only upstream queries get their own task, and admission control bounds their number.
+/// Serves until `stop` is cancelled, then finishes the pending upstream queries. Only upstream queries get
+/// their own task, and admission control bounds their number.
 pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, stop: CancellationToken) {
     let socket = Arc::new(socket);
     let mut pending = JoinSet::new();
@@ -52,7 +54,8 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
             warn!(error = %chain(&error), "receive a DNS query over UDP");
             tokio::time::sleep(ERROR_RETRY_DELAY).await;
         }
-        // Waiting for readiness never yields while queries keep coming. Without this, each flooding container would occupy a thread.
+        // Waiting for readiness never yields while queries keep coming. Without this, each flooding container
+        // would occupy a thread.
         tokio::task::coop::consume_budget().await;
     }
     while let Some(done) = pending.join_next().await {

@@ -1,10 +1,12 @@
-//! Forwards queries to other name servers, with timeouts and retries. Limits the pending queries in total and per container.
-//! `core/cache.rs` decides how long answers are cached.
+//! Forwards queries to other name servers, with timeouts and retries. Limits the pending queries in total and
+//! per container. `core/cache.rs` decides how long answers are cached.
 //!
-//! Each query has its own connected socket, so the kernel drops responses from other senders. A random port, a random id and a random mix of upper and lower case in the name make a response hard to forge (RFC 5452; draft-vixie-dnsext-dns0x20).
+//! Each query has its own connected socket, so the kernel drops responses from other senders. A random port,
+//! a random id and a random mix of upper and lower case in the name make a response hard to forge (RFC 5452;
+//! draft-vixie-dnsext-dns0x20).
 //!
-//! If a container has its own DNS servers, its queries go to them. Those answers are not cached, because other containers may get
-//! other answers.
+//! If a container has its own DNS servers, its queries go to them. Those answers are not cached, because
+//! other containers may get other answers.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -26,9 +28,11 @@ use crate::table::ContainerResolver;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout per server in each round. Every server is queried once per round.
 const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(2000)];
-/// Timeout for a container's own server, which may first have to time out one of its upstreams (Docker's does after 4 s).
+/// Timeout for a container's own server, which may first have to time out one of its upstreams (Docker's does
+/// after 4 s).
 const CONTAINER_RESOLVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limits for pending upstream queries. The grace period is one round, because a query that is unanswered by then will probably stay so.
+/// Limits for pending upstream queries. The grace period is one round, because a query that is unanswered by
+/// then will probably stay so.
 pub const PENDING_LIMITS: Limits = Limits {
     max_total: 512,
     max_per_client: 64,
@@ -86,7 +90,8 @@ impl ServerCache {
 /// The outcome of an exchange over UDP.
 enum UdpOutcome {
     Response(Message),
-    /// The response was truncated, or did not preserve the name's case. Retry over TCP, where responses cannot be spoofed.
+    /// The response was truncated, or did not preserve the name's case. Retry over TCP, where responses
+    /// cannot be spoofed.
     RetryOverTcp,
 }
 
@@ -107,7 +112,8 @@ impl Upstream {
             .get(request.query(), self.started.elapsed())
     }
 
-    /// Locks the cache. Clears it first if the servers have changed, because other servers may know other names.
+    /// Locks the cache. Clears it first if the servers have changed, because other servers may know other
+    /// names.
     fn lock_cache(&self) -> MutexGuard<'_, ServerCache> {
         let mut cache = self.cache.lock();
         let servers = self.servers.borrow();
@@ -126,7 +132,8 @@ impl Upstream {
     /// Queries the servers in order, for up to two rounds, and caches the answer briefly.
     ///
     /// # Errors
-    /// Returns the last server's error if none answered within [`QUERY_TIMEOUT`]. A REFUSED or SERVFAIL response is returned only if no other server gives a better one.
+    /// Returns the last server's error if none answered within [`QUERY_TIMEOUT`]. A REFUSED or SERVFAIL
+    /// response is returned only if no other server gives a better one.
     pub async fn resolve(&self, request: &Request) -> Result<Message, UpstreamError> {
         let end = Instant::now() + QUERY_TIMEOUT;
         let mut last = Err(UpstreamError::NoServer);
@@ -192,7 +199,8 @@ fn is_final(message: &Message) -> bool {
 async fn exchange(target: Target<'_>, request: &Request) -> Result<Message, UpstreamError> {
     let server = target.address();
     let mut name = request.query().name().clone();
-    // Do not randomize the case inside a container. Nobody can spoof a response there, and Docker has matched names case-sensitively.
+    // Do not randomize the case inside a container. Nobody can spoof a response there, and Docker has matched
+    // names case-sensitively.
     if matches!(target, Target::Host(_)) {
         name.randomize_label_case();
     }

@@ -377,8 +377,8 @@ pub const MAX_ROWS: u32 = 1 << 19;
 /// The capacity of `TASKS` (10 MiB). It fits a full ingress network (/16) in both address families twice,
 /// because a new list is written beside the old one.
 pub const MAX_TASKS: u32 = 1 << 18;
-/// Entries of `PUBLISHED`. The managers accept 40,000 ports (`control/orchestrator/src/network/ports.rs`), and each has up to
-/// two entries.
+/// Entries of `PUBLISHED`. The managers accept 40,000 ports (`control/orchestrator/src/network/ports.rs`),
+/// and each has up to two entries.
 pub const MAX_PUBLISHED: u32 = 1 << 17;
 /// The part of `PUBLISHED` that ports with [`published::HOST`] may take.
 pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;

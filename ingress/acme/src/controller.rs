@@ -1,5 +1,5 @@
-//! Carries out the steps from `core/plan.rs`: stores and removes secrets and configs, and calls the ACME server. Sets how often an
-//! order is polled, and how long to wait before retrying an unreachable server.
+//! Carries out the steps from `core/plan.rs`: stores and removes secrets and configs, and calls the ACME
+//! server. Sets how often an order is polled, and how long to wait before retrying an unreachable server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,11 +38,13 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often an order is polled while it waits for the server or a gateway.
 const ORDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait after all nodes have a challenge response, because their gateways receive it slightly later.
+/// How long to wait after all nodes have a challenge response, because their gateways receive it slightly
+/// later.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// How long a server is not contacted after it has failed.
 const SERVER_BACKOFF: Duration = Duration::from_secs(60);
-/// How long an order is skipped after an error. Longer than [`SERVER_BACKOFF`], so that other orders go first afterwards.
+/// How long an order is skipped after an error. Longer than [`SERVER_BACKOFF`], so that other orders go first
+/// afterwards.
 const ORDER_BACKOFF: Duration = Duration::from_secs(70);
 /// The time between two batches of renewal info queries. A new leader must query every certificate.
 const RENEWAL_QUERY_INTERVAL: Duration = Duration::from_secs(5);
@@ -383,7 +385,8 @@ impl Controller {
         Ok(self.acme.insert(acme))
     }
 
-    /// Records why an order is stuck. If the server refused the order, it has failed. Otherwise it continues later.
+    /// Records why an order is stuck. If the server refused the order, it has failed. Otherwise it continues
+    /// later.
     async fn record_failure(
         &mut self,
         view: &PassContext,

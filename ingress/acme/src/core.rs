@@ -1,4 +1,5 @@
-//! Pure functions that decide which certificates are needed, what to do next for each, and what users are shown.
+//! Pure functions that decide which certificates are needed, what to do next for each, and what users are
+//! shown.
 //!
 //! In reading order:
 //! - [`certificate`]: parses a certificate, and checks that a key matches it.

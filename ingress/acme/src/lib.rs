@@ -1,10 +1,12 @@
-//! Orders and renews the gateway's certificates from an ACME server such as Let's Encrypt. `core/` decides what to order
-//! and when to retry. `io/acme.rs` implements the protocol.
+//! Orders and renews the gateway's certificates from an ACME server such as Let's Encrypt. `core/` decides
+//! what to order and when to retry. `io/acme.rs` implements the protocol.
 //!
-//! Only the leader orders certificates. It stores its progress in secrets and configs (`core/inventory.rs`), so the next
-//! leader can continue an order.
+//! Only the leader orders certificates. It stores its progress in secrets and configs (`core/inventory.rs`),
+//! so the next leader can continue an order.
 //!
-//! For an order, the leader first stores a key for the certificate and places the order. It then stores the challenge responses, and waits until all gateways have them, because the server may query any gateway. Finally it sends the public key and stores the certificate, which all gateways then receive.
+//! For an order, the leader first stores a key for the certificate and places the order. It then stores the
+//! challenge responses, and waits until all gateways have them, because the server may query any gateway.
+//! Finally it sends the public key and stores the certificate, which all gateways then receive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +22,8 @@ mod controller;
 pub mod core;
 pub mod io;
 
-/// How long state changes are collected before a pass. They come in bursts, and most do not concern certificates.
+/// How long state changes are collected before a pass. They come in bursts, and most do not concern
+/// certificates.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(500);
 
 /// Manages certificates whenever this node is the leader. Never returns.

@@ -1,5 +1,5 @@
-//! Tests that probes are still sent while many nodes of the local network are switched off. The test needs root, and runs in a
-//! temporary network namespace.
+//! Tests that probes are still sent while many nodes of the local network are switched off. The test needs
+//! root, and runs in a temporary network namespace.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Command;

@@ -1,7 +1,9 @@
-//! The messages between a node's agent and its gateway. The agent sends the *feed*: routed services, their tasks, certificates and
-//! settings. It sends the whole feed again whenever something changes. The gateway replies with a [`GatewayMessage`] message.
+//! The messages between a node's agent and its gateway. The agent sends the *feed*: routed services, their
+//! tasks, certificates and settings. It sends the whole feed again whenever something changes. The gateway
+//! replies with a [`GatewayMessage`] message.
 //!
-//! After an upgrade, the new agent still talks to old gateway processes. So fields may be added, but never changed or removed.
+//! After an upgrade, the new agent still talks to old gateway processes. So fields may be added, but never
+//! changed or removed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +18,8 @@ pub type Hosts = BTreeMap<String, Host>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Feed {
-    /// The labels of the gateway's own service. They hold settings (`skep.gateway.*`) and middlewares that any service's routers may use.
+    /// The labels of the gateway's own service. They hold settings (`skep.gateway.*`) and middlewares that
+    /// any service's routers may use.
     pub settings: Labels,
     /// The resolved host names that appear in `settings`.
     pub hosts: Hosts,
@@ -36,7 +39,8 @@ pub struct ExposedService {
     pub labels: Labels,
     /// The host names that appear in `labels`, resolved on this service's networks.
     pub hosts: Hosts,
-    /// The middleware names in `labels` that must not resolve to another stack. They are lowercased, but otherwise as written.
+    /// The middleware names in `labels` that must not resolve to another stack. They are lowercased, but
+    /// otherwise as written.
     pub bound_middlewares: Vec<String>,
     /// The load balancer names in `labels` that must not resolve to another stack.
     pub bound_load_balancers: Vec<String>,
@@ -48,7 +52,8 @@ pub struct ExposedService {
     pub obstacle: String,
 }
 
-/// The resolution of a host name in a label. The gateway must not use its own resolver, which sees the networks of all stacks at once.
+/// The resolution of a host name in a label. The gateway must not use its own resolver, which sees the
+/// networks of all stacks at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Host {
@@ -89,12 +94,13 @@ pub struct Challenge {
     pub domain: String,
     /// The token in the path `/.well-known/acme-challenge/TOKEN`.
     pub token: String,
-    /// The key authorization. It is the response to http-01, and the certificate for tls-alpn-01 carries its SHA-256.
+    /// The key authorization. It is the response to http-01, and the certificate for tls-alpn-01 carries its
+    /// SHA-256.
     pub authorization: String,
 }
 
-/// The upper bounds of the buckets in [`Counts::durations`], in microseconds. The bounds must not change, because older gateways use them
-/// too.
+/// The upper bounds of the buckets in [`Counts::durations`], in microseconds. The bounds must not change,
+/// because older gateways use them too.
 pub const DURATION_BUCKETS: [u64; 13] = [
     1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000,
     10_000_000,
@@ -131,7 +137,8 @@ pub struct RouterCounts {
 pub struct Counts {
     /// The number of responses, by the first digit of the status (1 to 5).
     pub answers: [u64; 5],
-    /// A histogram of the time until the response ends. It has the buckets of [`DURATION_BUCKETS`] and an overflow bucket. Upgraded connections (WebSocket) are not counted.
+    /// A histogram of the time until the response ends. It has the buckets of [`DURATION_BUCKETS`] and an
+    /// overflow bucket. Upgraded connections (WebSocket) are not counted.
     pub durations: [u64; DURATION_BUCKETS.len() + 1],
     /// The sum of all durations.
     pub microseconds: u64,

@@ -1,4 +1,5 @@
-//! Checks what must hold in the swarm's state whatever users and nodes have sent. Also runs everything that reads the state.
+//! Checks what must hold in the swarm's state whatever users and nodes have sent. Also runs everything that
+//! reads the state.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,8 @@ use skep_orchestrator::{explain, ipam, overview, snapshot};
 /// No swarm has the memory for a service with more tasks.
 const MAX_TASKS: u64 = 1_000_000;
 
-/// The leader creates every task that a service asks for, so an unbounded number would use up the memory of all managers.
+/// The leader creates every task that a service asks for, so an unbounded number would use up the memory of
+/// all managers.
 pub fn check_demand(state: &ClusterState) {
     for service in state.services.values() {
         let tasks = match &service.spec.mode {

@@ -1,4 +1,5 @@
-//! A small in-memory swarm for the fuzzers. As on a manager, each change is checked, encoded, decoded and applied. Then the planners run, and the nodes follow their assignments.
+//! A small in-memory swarm for the fuzzers. As on a manager, each change is checked, encoded, decoded and
+//! applied. Then the planners run, and the nodes follow their assignments.
 
 pub mod invariants;
 
@@ -31,7 +32,8 @@ pub struct World {
 }
 
 impl World {
-    /// A manager and a worker with the network `app`, the secret `key`, the config `conf`, and two tasks of the service `web`.
+    /// A manager and a worker with the network `app`, the secret `key`, the config `conf`, and two tasks of
+    /// the service `web`.
     pub fn new() -> World {
         let mut world = World {
             state: ClusterState::default(),
@@ -89,7 +91,8 @@ impl World {
         applied
     }
 
-    /// Simulates later events, so that a harmful stored value shows its effect: tasks fail, time passes, networks are created, and a node dies.
+    /// Simulates later events, so that a harmful stored value shows its effect: tasks fail, time passes,
+    /// networks are created, and a node dies.
     pub fn age(&mut self) {
         self.settle();
         invariants::check(&self.state, self.now);

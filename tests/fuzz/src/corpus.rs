@@ -1,7 +1,7 @@
 //! Reads the inputs in `corpus/NAME.txt`, and writes an input in that form.
 //!
-//! Empty lines separate the inputs, and a line that begins with `#` is a comment. `\xNN` stands for one byte. Every other character
-//! stands for itself, so that JSON and regular expressions stay readable.
+//! Empty lines separate the inputs, and a line that begins with `#` is a comment. `\xNN` stands for one byte.
+//! Every other character stands for itself, so that JSON and regular expressions stay readable.
 
 use std::path::PathBuf;
 

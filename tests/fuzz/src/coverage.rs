@@ -1,5 +1,6 @@
-//! Tells whether an input has reached new code. `instrument.sh` makes the compiler add a counter to each edge of the control flow
-//! (LLVM's SanitizerCoverage, "inline 8bit-counters"). An ordinary build has no counters, and no input counts as new.
+//! Tells whether an input has reached new code. `instrument.sh` makes the compiler add a counter to each edge
+//! of the control flow (LLVM's SanitizerCoverage, "inline 8bit-counters"). An ordinary build has no counters,
+//! and no input counts as new.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU8;
@@ -7,7 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 static COUNTERS: OnceLock<&'static [AtomicU8]> = OnceLock::new();
 
-/// Each instrumented module calls this before `main`. All pass the same section, which holds the counters of the whole program.
+/// Each instrumented module calls this before `main`. All pass the same section, which holds the counters of
+/// the whole program.
 ///
 /// # Safety
 /// `start..end` must be writable bytes that exist as long as the program runs.
@@ -25,7 +27,8 @@ pub fn is_instrumented() -> bool {
     !counters().is_empty()
 }
 
-/// For each edge, one bit for each order of magnitude (1, 2 to 3, 4 to 7, ...) that its counter has had after an input.
+/// For each edge, one bit for each order of magnitude (1, 2 to 3, 4 to 7, ...) that its counter has had after
+/// an input.
 pub struct Coverage(Vec<u8>);
 
 impl Coverage {

@@ -1,5 +1,5 @@
-//! Fuzzes the code that reads what others send. A crate describes a [`Target`] in its own tests, so nothing has to become public.
-//! `docs/contributing/testing.md` lists the targets and the commands.
+//! Fuzzes the code that reads what others send. A crate describes a [`Target`] in its own tests, so nothing
+//! has to become public. `docs/contributing/testing.md` lists the targets and the commands.
 //!
 //! - `target.rs` turns a seed into inputs, and reports failures.
 //! - `corpus.rs` reads the inputs that are kept in `corpus/`.

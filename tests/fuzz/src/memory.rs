@@ -1,5 +1,5 @@
-//! Counts the memory that the fuzzed thread allocates, and stops the thread before it exhausts the machine's memory. Other tests run
-//! in the same process, so a count for the whole process would not do.
+//! Counts the memory that the fuzzed thread allocates, and stops the thread before it exhausts the machine's
+//! memory. Other tests run in the same process, so a count for the whole process would not do.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -58,7 +58,8 @@ struct Counting;
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-// SAFETY: each method passes its arguments to the system's allocator unchanged. `count` neither allocates nor unwinds.
+// SAFETY: each method passes its arguments to the system's allocator unchanged. `count` neither allocates nor
+// unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());

@@ -1,5 +1,5 @@
-//! Makes a new input from known ones. The files in `mutate/` keep the input's structure, so that most inputs pass the parser and reach
-//! the code behind it.
+//! Makes a new input from known ones. The files in `mutate/` keep the input's structure, so that most inputs
+//! pass the parser and reach the code behind it.
 
 mod bytes;
 mod json;
@@ -19,7 +19,8 @@ const LONGEST: usize = 64 << 10;
 pub enum Format {
     /// A packet with numbers in network byte order.
     Bytes,
-    /// Lines, such as labels or headers. If a line ends with a JSON object after a space, the object is changed as JSON.
+    /// Lines, such as labels or headers. If a line ends with a JSON object after a space, the object is
+    /// changed as JSON.
     Text,
     /// A protobuf message.
     Protobuf,

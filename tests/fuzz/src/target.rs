@@ -37,7 +37,8 @@ pub struct Target {
     pub seeds: u64,
     /// The bytes that may be allocated at one time for one input.
     pub memory: usize,
-    /// The places ([`crate::reach`]) that the corpus and the samples must reach. This notices a corpus that has gone stale.
+    /// The places ([`crate::reach`]) that the corpus and the samples must reach. This notices a corpus that
+    /// has gone stale.
     pub reaches: &'static [&'static str],
     /// Sets the target up, on the thread that then runs all inputs.
     pub start: fn() -> Run,
@@ -54,7 +55,8 @@ struct Fuzzer<'a> {
     worker: Worker,
     /// The inputs from which new inputs are made.
     known: Vec<Vec<u8>>,
-    /// The file that collects the inputs which reached new code. Absent unless the search is guided by coverage.
+    /// The file that collects the inputs which reached new code. Absent unless the search is guided by
+    /// coverage.
     finds: Option<PathBuf>,
     reached: BTreeSet<String>,
     edges: usize,
@@ -149,8 +151,8 @@ impl Fuzzer<'_> {
         }
     }
 
-    /// In a long run of an instrumented build, adds what earlier runs have found, and learns what the known inputs reach. From then
-    /// on, the inputs of a seed depend on the earlier seeds.
+    /// In a long run of an instrumented build, adds what earlier runs have found, and learns what the known
+    /// inputs reach. From then on, the inputs of a seed depend on the earlier seeds.
     fn follow_coverage(&mut self) {
         let folder = std::env::var_os(TOTALS).filter(|_| coverage::is_instrumented());
         let Some(folder) = folder else { return };

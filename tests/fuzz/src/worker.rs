@@ -1,5 +1,5 @@
-//! Runs inputs on a thread of their own, and measures each. The test's thread watches that thread, so that a hang or runaway memory
-//! still ends in a report.
+//! Runs inputs on a thread of their own, and measures each. The test's thread watches that thread, so that a
+//! hang or runaway memory still ends in a report.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,5 +1,6 @@
-//! The requests that the benchmark sends to a manager's Docker API. They are those of `docker stack deploy`, `service update` and `ls`.
-//! Also stands in for the manager's Docker Engine, which the API asks for the names of local networks.
+//! The requests that the benchmark sends to a manager's Docker API. They are those of `docker stack deploy`,
+//! `service update` and `ls`. Also stands in for the manager's Docker Engine, which the API asks for the
+//! names of local networks.
 
 use std::path::{Path, PathBuf};
 
@@ -20,7 +21,8 @@ use crate::nodes::REQUESTED_AT_LABEL;
 pub const ENGINE: &str = "engine.sock";
 pub const SERVICES_PER_STACK: usize = 3;
 pub const REPLICAS: usize = 10;
-/// This many stacks publish a port through the routing mesh. Every node receives all tasks behind these ports.
+/// This many stacks publish a port through the routing mesh. Every node receives all tasks behind these
+/// ports.
 const PUBLISHED_STACKS: usize = 10;
 
 #[derive(Clone)]

@@ -1,4 +1,6 @@
-//! Starts a copy of this program in another role, on chosen cores. The parent sends requests and the child responds, with one line of JSON each. A child exits when its standard input closes, so no child outlives its parent.
+//! Starts a copy of this program in another role, on chosen cores. The parent sends requests and the child
+//! responds, with one line of JSON each. A child exits when its standard input closes, so no child outlives
+//! its parent.
 
 use std::process::Stdio;
 
@@ -17,7 +19,8 @@ pub fn cores() -> Result<Vec<usize>> {
     Ok(all.filter(|core| allowed.is_set(*core) == Ok(true)).collect())
 }
 
-/// Keeps this thread, and the threads that it starts, on the cores with these numbers. Does nothing for an empty list.
+/// Keeps this thread, and the threads that it starts, on the cores with these numbers. Does nothing for an
+/// empty list.
 pub fn pin(cores: impl Iterator<Item = String>) -> Result<()> {
     let mut set = CpuSet::new();
     for core in cores {

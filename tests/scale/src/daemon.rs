@@ -1,4 +1,5 @@
-//! The node that the Docker API of a manager's process sees. The node is a manager from the start, and has no Engine and no network.
+//! The node that the Docker API of a manager's process sees. The node is a manager from the start, and has no
+//! Engine and no network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,9 @@
-//! The program behind `cargo xtask bench scale`. It runs three real managers and thousands of light nodes on the loopback interface,
-//! puts load on them through the Docker API, and prints its figures as JSON. `docs/contributing/scale.md` explains the figures.
+//! The program behind `cargo xtask bench scale`. It runs three real managers and thousands of light nodes on
+//! the loopback interface, puts load on them through the Docker API, and prints its figures as JSON.
+//! `docs/contributing/scale.md` explains the figures.
 //!
-//! The only argument is a [`measure::Load`] as JSON. The program starts copies of itself for the managers and the nodes.
+//! The only argument is a [`measure::Load`] as JSON. The program starts copies of itself for the managers and
+//! the nodes.
 //!
 //! | module | what it does |
 //! |---|---|

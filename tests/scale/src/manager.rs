@@ -1,5 +1,6 @@
-//! A manager's process: Raft with its log on disk, the leader's loops, the managers' port and the Docker API, all as in the agent.
-//! The process also makes the certificates of the light nodes, and counts what its state holds.
+//! A manager's process: Raft with its log on disk, the leader's loops, the managers' port and the Docker API,
+//! all as in the agent. The process also makes the certificates of the light nodes, and counts what its state
+//! holds.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,8 @@ pub const ROLE: &str = "manager";
 pub const SOCKET: &str = "api.sock";
 const LOOPBACK: &str = "127.0.0.1";
 
-/// The first request, whose response is an [`Invitation`]. Without an invitation, the manager creates a new swarm.
+/// The first request, whose response is an [`Invitation`]. Without an invitation, the manager creates a new
+/// swarm.
 #[derive(Serialize, Deserialize)]
 pub struct Start {
     pub folder: PathBuf,

@@ -1,4 +1,5 @@
-//! The phases of one run: the nodes connect, the stacks are deployed, nothing happens, services are updated, and the leader dies.
+//! The phases of one run: the nodes connect, the stacks are deployed, nothing happens, services are updated,
+//! and the leader dies.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -87,7 +88,8 @@ async fn phases(swarm: &mut Swarm, load: &Load, tasks: usize, figures: &mut Valu
     Ok(())
 }
 
-/// Updates the services in turn, at a steady rate. Returns the milliseconds from each update's scheduled time to its response.
+/// Updates the services in turn, at a steady rate. Returns the milliseconds from each update's scheduled time
+/// to its response.
 async fn update(api: &Api, services: &[String], load: &Load) -> Result<Vec<f64>> {
     let count = (load.updates_per_s * load.updates_s) as usize;
     let ticks = interval(Duration::from_secs(1) / load.updates_per_s);

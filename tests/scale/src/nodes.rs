@@ -1,4 +1,6 @@
-//! A process with many light nodes. Each node has its own certificate and its own connection, and uses the agent's session client. A node decodes all its assignments, acknowledges them, and reports each task in its desired state at once. It stores no assignments.
+//! A process with many light nodes. Each node has its own certificate and its own connection, and uses the
+//! agent's session client. A node decodes all its assignments, acknowledges them, and reports each task in
+//! its desired state at once. It stores no assignments.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -80,7 +82,8 @@ pub async fn run() -> Result<()> {
     }
 }
 
-/// Returns the status of the node with this number. Nothing is ever sent to its address, which is reserved for benchmarks (RFC 2544).
+/// Returns the status of the node with this number. Nothing is ever sent to its address, which is reserved
+/// for benchmarks (RFC 2544).
 pub fn node_status(number: u32) -> NodeStatus {
     let address = Ipv4Addr::from(u32::from(Ipv4Addr::new(198, 18, 0, 1)) + number).to_string();
     let description = NodeDescription {

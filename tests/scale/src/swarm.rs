@@ -1,4 +1,5 @@
-//! The processes of one run: three managers, and the processes with the nodes. Chooses their cores, and adds up what they use.
+//! The processes of one run: three managers, and the processes with the nodes. Chooses their cores, and adds
+//! up what they use.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -58,7 +58,8 @@ pub fn load_average() -> Result<f64> {
     field(&fs::read_to_string("/proc/loadavg")?, "")
 }
 
-/// The milliseconds that it takes to append 4 KiB to a file in the folder and to sync the file, as a [`percentiles`].
+/// The milliseconds that it takes to append 4 KiB to a file in the folder and to sync the file, as a
+/// [`percentiles`].
 pub fn fsync_ms(dir: &Path) -> Result<Value> {
     let mut file = tempfile::tempfile_in(dir)?;
     let once = |_| {

@@ -1,5 +1,6 @@
-//! Replaces the C library's functions that sync files. The files are real and in memory. An fsync takes simulated time, and a power cut
-//! loses what was not synced. Names count as durable at once: the search `disks` covers their loss (`tests/sim/src/disk.rs`).
+//! Replaces the C library's functions that sync files. The files are real and in memory. An fsync takes
+//! simulated time, and a power cut loses what was not synced. Names count as durable at once: the search
+//! `disks` covers their loss (`tests/sim/src/disk.rs`).
 
 use std::ffi::{c_int, c_void};
 use std::fs::{self, File};

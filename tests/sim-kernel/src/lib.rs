@@ -1,10 +1,12 @@
-//! The kernel that simulated hosts share. This crate replaces some functions of the C library in each test program that uses it, so
-//! unchanged code runs on a simulated clock, network and disk, with random numbers from a seed. The simulation of whole swarms calls
-//! [`begin`] and [`spawn`]. Unit tests use the attribute [`macro@test`].
+//! The kernel that simulated hosts share. This crate replaces some functions of the C library in each test
+//! program that uses it, so unchanged code runs on a simulated clock, network and disk, with random numbers
+//! from a seed. The simulation of whole swarms calls [`begin`] and [`spawn`]. Unit tests use the attribute
+//! [`macro@test`].
 //!
-//! Threads are real, but only the thread with the *turn* runs. A thread that would block gives the turn to the thread that
-//! [`Scheduler`] chooses. The threads of a killed process never get the turn again, so no destructor runs, as after SIGKILL. Threads
-//! outside of the simulation, such as those of the test runner, get the real system calls.
+//! Threads are real, but only the thread with the *turn* runs. A thread that would block gives the turn to
+//! the thread that [`Scheduler`] chooses. The threads of a killed process never get the turn again, so no
+//! destructor runs, as after SIGKILL. Threads outside of the simulation, such as those of the test runner,
+//! get the real system calls.
 #![expect(clippy::unwrap_used, reason = "only tests use this crate")]
 
 pub mod files;
@@ -73,8 +75,8 @@ pub struct Disk {
 
 #[derive(Clone, Copy)]
 enum Routing {
-    /// Every connection goes to [`sockets::NETWORK`], where the test carries its bytes to the listener. If nobody listens, the connection breaks
-    /// before its first byte arrives.
+    /// Every connection goes to [`sockets::NETWORK`], where the test carries its bytes to the listener. If
+    /// nobody listens, the connection breaks before its first byte arrives.
     Network,
     /// A connection goes directly to the caller's own listener on that port, or is refused.
     Loopback,
@@ -174,7 +176,8 @@ fn readable(files: &[i32]) -> Vec<i32> {
     found.map(|file| file.fd).collect()
 }
 
-/// The right of one thread to run. It is a real futex, which is 1 from the handoff until the thread has taken its turn.
+/// The right of one thread to run. It is a real futex, which is 1 from the handoff until the thread has taken
+/// its turn.
 #[derive(Clone, Default)]
 struct Turn(Arc<AtomicU32>);
 

@@ -1,5 +1,6 @@
-//! Replaces the C library's functions for TCP. A TCP socket of a simulated host is really a Unix socket with an abstract name (unix(7)).
-//! The names hold the IP addresses. Real TCP would not do, because its timers run on the real clock.
+//! Replaces the C library's functions for TCP. A TCP socket of a simulated host is really a Unix socket with
+//! an abstract name (unix(7)). The names hold the IP addresses. Real TCP would not do, because its timers run
+//! on the real clock.
 
 use std::ffi::{c_int, c_void};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -17,7 +18,8 @@ pub fn named(name: &str) -> SockAddr {
     SockAddr::unix(format!("\0{name}")).expect("the name is short")
 }
 
-/// The names of listeners and clients end with the real process id, because unit tests share a network namespace.
+/// The names of listeners and clients end with the real process id, because unit tests share a network
+/// namespace.
 pub fn listener_name(process: Process, port: u16) -> String {
     format!("listener {process} {port} {}", std::process::id())
 }

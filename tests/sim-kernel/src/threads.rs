@@ -1,5 +1,6 @@
-//! Replaces the C library's functions for threads, waiting, time and random numbers. Rust's standard library, parking_lot and tokio
-//! block only in `futex`, `epoll_wait`, `pthread_join` and sleeps. Each function has the contract of its manual page.
+//! Replaces the C library's functions for threads, waiting, time and random numbers. Rust's standard library,
+//! parking_lot and tokio block only in `futex`, `epoll_wait`, `pthread_join` and sleeps. Each function has
+//! the contract of its manual page.
 
 use std::ffi::{c_int, c_long, c_uint, c_void};
 use std::sync::OnceLock;
@@ -199,7 +200,8 @@ extern "C" fn run(start: *mut c_void) -> *mut c_void {
     let start = unsafe { Box::from_raw(start.cast::<Start>()) };
     start.turn.wait();
     CURRENT_THREAD.set(Some(start.thread));
-    // The thread keeps its turn while its thread-local values are dropped. glibc calls the destructors of keys after those.
+    // The thread keeps its turn while its thread-local values are dropped. glibc calls the destructors of
+    // keys after those.
     let key = KEY.get_or_init(|| {
         let mut key = 0;
         // SAFETY: `key` has room for the key.

@@ -1,4 +1,5 @@
-//! Runs a unit test on one simulated host. The test needs no privileges, and the load of the machine does not change its result.
+//! Runs a unit test on one simulated host. The test needs no privileges, and the load of the machine does not
+//! change its result.
 
 use std::cell::Cell;
 use std::io::{BufRead, BufReader};
@@ -15,7 +16,8 @@ use crate::{CURRENT_THREAD, Routing, begin, enter};
 const CHILD_VAR: &str = "SKEP_SIM_CHILD";
 /// This variable chooses the order of threads and all random numbers. The default is 0.
 const SEED_VAR: &str = "SKEP_SIM_SEED";
-/// The exit code of a child whose test has passed. The code 0 could also mean that no test has the given name.
+/// The exit code of a child whose test has passed. The code 0 could also mean that no test has the given
+/// name.
 const PASSED_EXIT_CODE: i32 = 42;
 /// The timeout of a test, in simulated time.
 const TIMEOUT: Duration = Duration::from_secs(900);
@@ -27,9 +29,11 @@ thread_local! {
     static TEST_THREAD: Cell<Option<Thread>> = const { Cell::new(None) };
 }
 
-/// Runs the calling test again in a child process, and calls `test` only there. This call must be the whole body of the test.
+/// Runs the calling test again in a child process, and calls `test` only there. This call must be the whole
+/// body of the test.
 ///
-/// Simulated threads cannot share a process with other tests: a real thread that releases a global lock would not wake them.
+/// Simulated threads cannot share a process with other tests: a real thread that releases a global lock would
+/// not wake them.
 pub fn isolate(test: impl FnOnce()) {
     if std::env::var_os(CHILD_VAR).is_none() {
         return run_child();

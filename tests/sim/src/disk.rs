@@ -1,8 +1,9 @@
-//! A disk in memory for the real storage code. The disk keeps an image of itself after each step, so a test can crash it at every
-//! write boundary. A step is one system call that changes something: a write, an fsync, a rename and so on. Steps can be made to fail.
+//! A disk in memory for the real storage code. The disk keeps an image of itself after each step, so a test
+//! can crash it at every write boundary. A step is one system call that changes something: a write, an fsync,
+//! a rename and so on. Steps can be made to fail.
 //!
-//! `skep_common::disk` uses this disk for paths below [`SimDisk::root`]. These paths begin with `/dev/null/`, so code that bypasses
-//! the simulation fails.
+//! `skep_common::disk` uses this disk for paths below [`SimDisk::root`]. These paths begin with `/dev/null/`,
+//! so code that bypasses the simulation fails.
 
 mod file;
 pub mod image;

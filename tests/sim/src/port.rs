@@ -1,7 +1,8 @@
 //! Chooses loopback ports for servers that a test starts later, or stops and starts again.
 //!
-//! Test processes run in parallel, so each process reserves its ports in blocks. The lock of a block is a Unix socket with an abstract
-//! name (unix(7)). Like a port, that name belongs to the network namespace and is released when the process ends.
+//! Test processes run in parallel, so each process reserves its ports in blocks. The lock of a block is a
+//! Unix socket with an abstract name (unix(7)). Like a port, that name belongs to the network namespace and
+//! is released when the process ends.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -12,7 +13,8 @@ use std::os::unix::net::{self as unix, UnixDatagram};
 
 use parking_lot::Mutex;
 
-/// These ports are below the ephemeral ports, so the kernel gives none of them to another test while the server is down.
+/// These ports are below the ephemeral ports, so the kernel gives none of them to another test while the
+/// server is down.
 const PORTS: Range<u16> = 20_000..32_000;
 const BLOCK_SIZE: u16 = 20;
 /// A process releases older blocks, so that a long search does not use up all ports.
@@ -23,7 +25,8 @@ pub fn free_address() -> SocketAddr {
     static RESERVED: Mutex<Reserved> = Mutex::new(Reserved::new());
     loop {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, RESERVED.lock().next_port()));
-        // A trial bind could block the port: a program that another test is starting holds a copy of each socket until its `exec`.
+        // A trial bind could block the port: a program that another test is starting holds a copy of each
+        // socket until its `exec`.
         if TcpStream::connect(address).is_err() {
             return address;
         }
@@ -52,7 +55,8 @@ impl Reserved {
 
     fn reserve_block(&mut self) {
         let mut blocks: Vec<u16> = PORTS.step_by(BLOCK_SIZE.into()).collect();
-        // Processes begin at different blocks, because the children of a test that has just ended may still use its ports.
+        // Processes begin at different blocks, because the children of a test that has just ended may still
+        // use its ports.
         let offset = std::process::id() as usize % blocks.len();
         blocks.rotate_left(offset);
         let free = blocks

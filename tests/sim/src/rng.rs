@@ -1,4 +1,5 @@
-//! Makes random numbers from a seed. The algorithm is SplitMix64, so a seed gives the same numbers in every version and on every host.
+//! Makes random numbers from a seed. The algorithm is SplitMix64, so a seed gives the same numbers in every
+//! version and on every host.
 
 #[derive(Clone, Debug)]
 pub struct SeededRng(u64);

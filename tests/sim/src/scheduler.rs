@@ -1,5 +1,6 @@
-//! Decides which thread runs next, and what time it is. One thread runs at a time, until it waits. Running takes no time: the clock
-//! moves only when all threads wait, and then jumps to the next deadline. So one seed always gives the same order of steps.
+//! Decides which thread runs next, and what time it is. One thread runs at a time, until it waits. Running
+//! takes no time: the clock moves only when all threads wait, and then jumps to the next deadline. So one
+//! seed always gives the same order of steps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -169,7 +170,8 @@ impl Scheduler {
         self.processes[process].is_dead
     }
 
-    /// Chooses the thread that runs next. `readable` gets file descriptors, and returns those that are readable.
+    /// Chooses the thread that runs next. `readable` gets file descriptors, and returns those that are
+    /// readable.
     ///
     /// # Panics
     /// If all threads wait without a deadline, or if the clock has not moved for very many steps.

@@ -1,4 +1,5 @@
-//! Runs a test for many seeds. `cargo xtask test TOPIC` (`xtask/src/test/search.rs`) sets the variables that choose the seeds.
+//! Runs a test for many seeds. `cargo xtask test TOPIC` (`xtask/src/test/search.rs`) sets the variables that
+//! choose the seeds.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -11,11 +12,12 @@ const SECONDS_VAR: &str = "SKEP_SEARCH_SECONDS";
 /// The folder with the totals of earlier runs.
 const TOTALS_VAR: &str = "SKEP_SEARCH_TOTALS";
 
-/// Calls `run` for each seed. `run` returns the number of cases that it checked, and panics if it finds a fault. The command that
-/// repeats the seed is then printed.
+/// Calls `run` for each seed. `run` returns the number of cases that it checked, and panics if it finds a
+/// fault. The command that repeats the seed is then printed.
 ///
-/// The test that calls this function must be named `search_<topic>_<part>`. In an ordinary test run, the seeds are `usual`. A run for
-/// a given time continues at the seed where the last such run stopped, and adds to its totals.
+/// The test that calls this function must be named `search_<topic>_<part>`. In an ordinary test run, the
+/// seeds are `usual`. A run for a given time continues at the seed where the last such run stopped, and adds
+/// to its totals.
 pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u64) -> u64) {
     let chosen = number(SEED_VAR);
     let limit = number(SECONDS_VAR).map(Duration::from_secs);
@@ -47,7 +49,8 @@ pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u6
     }
 }
 
-/// The folder with the totals of earlier runs, if this run adds to them. A search may keep more figures there.
+/// The folder with the totals of earlier runs, if this run adds to them. A search may keep more figures
+/// there.
 pub fn totals_dir() -> Option<PathBuf> {
     let adds = number(SEED_VAR).is_none() && number(SECONDS_VAR).is_some();
     std::env::var_os(TOTALS_VAR).filter(|_| adds).map(PathBuf::from)

@@ -1,5 +1,5 @@
-//! Builds the root file system that all test machines share, and chooses its packages. `SKEP_MACHINES` selects the distribution.
-//! mmdebstrap creates the file system once, in `target/machines`.
+//! Builds the root file system that all test machines share, and chooses its packages. `SKEP_MACHINES`
+//! selects the distribution. mmdebstrap creates the file system once, in `target/machines`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +17,8 @@ const RELEASES: [(&str, &str, Option<&str>); 3] = [
     // Needs Debian's package ubuntu-keyring.
     ("noble", "", Some("http://archive.ubuntu.com/ubuntu")),
 ];
-/// A host with Docker, as users have it before they install Skep. Tests that need firewalld or sshd switch them on.
+/// A host with Docker, as users have it before they install Skep. Tests that need firewalld or sshd switch
+/// them on.
 const PACKAGES: &str = "apt,systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,curl,docker.io,iptables,nftables,util-linux,firewalld,openssh-server";
 const BUILD_TIMEOUT: Duration = Duration::from_secs(900);
 

@@ -1,7 +1,8 @@
 //! Gives a node's agent a wall clock that a test can set. The host's clock never changes.
 //!
-//! Time namespaces cannot shift the wall clock, so the agent runs with libfaketime. dockerd and the containers keep the host's time,
-//! because they do not ask the C library for it. The monotonic clock stays right, as on a real host.
+//! Time namespaces cannot shift the wall clock, so the agent runs with libfaketime. dockerd and the
+//! containers keep the host's time, because they do not ask the C library for it. The monotonic clock stays
+//! right, as on a real host.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,8 +15,8 @@ use crate::namespaces::Namespaces;
 use crate::{client, command, http};
 
 impl Node {
-    /// Sets the agent's clock `ahead_s` seconds ahead of the host's, or behind if negative. The agent notices within two seconds.
-    /// The cluster needs [`own_hardware`](crate::cluster::Builder::own_hardware).
+    /// Sets the agent's clock `ahead_s` seconds ahead of the host's, or behind if negative. The agent notices
+    /// within two seconds. The cluster needs [`own_hardware`](crate::cluster::Builder::own_hardware).
     pub fn set_clock(&self, ahead_s: i64) -> Result<()> {
         let draft = self.clock_file()?.with_extension("new");
         let file = self.clock_file()?;
@@ -24,7 +25,8 @@ impl Node {
             .with_context(|| format!("write {}", file.display()))
     }
 
-    /// Asks the agent for its time. Returns how many seconds that is ahead of the host's, and fails after `deadline`.
+    /// Asks the agent for its time. Returns how many seconds that is ahead of the host's, and fails after
+    /// `deadline`.
     pub fn clock_ahead_s(&self, deadline: Duration) -> Result<i64> {
         let measure =
             http::request_at(&self.docker_host(), "GET", "/skep/measure", None, deadline)?.json()?;

@@ -1,4 +1,5 @@
-//! Runs the docker CLI, `skep` and test programs on a node or in its containers. See `node.rs` for how long a command may take.
+//! Runs the docker CLI, `skep` and test programs on a node or in its containers. See `node.rs` for how long a
+//! command may take.
 
 use std::process::Command;
 

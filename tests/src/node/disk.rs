@@ -1,7 +1,7 @@
 //! Gives a node a disk of its own, which can fill up, and which loses unsynced data in a power cut.
 //!
-//! The disk is an ext4 file system on a loop device, and holds the folders of both Skep and Docker. It is mounted only in the node's
-//! namespace, so the mount and the loop device end with the node.
+//! The disk is an ext4 file system on a loop device, and holds the folders of both Skep and Docker. It is
+//! mounted only in the node's namespace, so the mount and the loop device end with the node.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,15 +13,16 @@ use super::{COMMAND_TIMEOUT, Node};
 use crate::namespaces::Namespaces;
 use crate::{command, wait};
 
-/// Without barriers, an fsync does not wait for the host's disk. Data counts as stored once the loop device has it.
+/// Without barriers, an fsync does not wait for the host's disk. Data counts as stored once the loop device
+/// has it.
 const MOUNT: &str = r#"
     test -e "$0" || { truncate -s 256M "$0"; mkfs.ext4 -q -m 0 -b 4096 -E lazy_journal_init=1,nodiscard "$0"; }
     mkdir /run/disk
     mount -o loop,barrier=0,noinit_itable "$0" /run/disk
     for name in docker skep; do mkdir -p /run/disk/$name; mount --bind /run/disk/$name /var/lib/$name; done"#;
 
-/// `shutdown` without `-f` stops the file system at once, and writes neither its journal nor its data (xfs_io(8); ext4 has the same
-/// ioctl). The canary is a file that the power cut must lose.
+/// `shutdown` without `-f` stops the file system at once, and writes neither its journal nor its data
+/// (xfs_io(8); ext4 has the same ioctl). The canary is a file that the power cut must lose.
 const SHUT_DOWN: &str =
     "rm -f /run/disk/canary; echo unsynced >/run/disk/canary; xfs_io -x -c shutdown /run/disk";
 
@@ -30,7 +31,8 @@ const FILL: &str = "fallocate -l 1G /run/disk/fill; LC_ALL=C dd if=/dev/zero of=
 
 /// These functions need a cluster with [`own_hardware`](crate::cluster::Builder::own_hardware).
 impl Node {
-    /// Ends the agent, dockerd and all containers, and drops all data that was not synced. [`Self::start`] boots the node again.
+    /// Ends the agent, dockerd and all containers, and drops all data that was not synced. [`Self::start`]
+    /// boots the node again.
     pub fn cut_power(&self) -> Result<()> {
         // The link goes down first, so that no other node learns of the disk's errors.
         self.cut()?;
@@ -64,7 +66,8 @@ impl Node {
 
     pub(super) fn mount_disk(&self, space: &Namespaces) -> Result<()> {
         let image: PathBuf = self.settings.run.data()?.join(&self.name).join("disk");
-        // The kernel unmounts a dead node's disk in the background. Until then, mount would return the file system that was shut down.
+        // The kernel unmounts a dead node's disk in the background. Until then, mount would return the file
+        // system that was shut down.
         wait::until("the release of the node's disk", COMMAND_TIMEOUT, || {
             let mut list = Command::new("losetup");
             let devices = command::run(list.arg("--associated").arg(&image), COMMAND_TIMEOUT)?.ok()?;

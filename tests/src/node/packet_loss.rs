@@ -1,4 +1,5 @@
-//! Lets the switch drop packets between nodes. A rule on the node itself would not do, because eBPF programs see packets before nft.
+//! Lets the switch drop packets between nodes. A rule on the node itself would not do, because eBPF programs
+//! see packets before nft.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,8 +9,8 @@ use super::{COMMAND_TIMEOUT, Node};
 use crate::command;
 
 impl Node {
-    /// Drops `percent` of the packets on each of the `links` (sender, receiver), for as long as `work` takes. Returns the number of
-    /// dropped packets. Several calls may overlap. ARP and the client's packets pass.
+    /// Drops `percent` of the packets on each of the `links` (sender, receiver), for as long as `work` takes.
+    /// Returns the number of dropped packets. Several calls may overlap. ARP and the client's packets pass.
     pub fn drop_packets_during(
         &self,
         links: &[(&Node, &Node)],

@@ -1,5 +1,5 @@
-//! Waits until all nodes have applied the swarm's state. The managers know of a change before the nodes' published ports, DNS and
-//! firewalls do. The agent's side is `agent/node/src/daemon/progress.rs`.
+//! Waits until all nodes have applied the swarm's state. The managers know of a change before the nodes'
+//! published ports, DNS and firewalls do. The agent's side is `agent/node/src/daemon/progress.rs`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,8 +25,9 @@ struct Progress {
 }
 
 impl Node {
-    /// Waits until the nodes of this node's cluster have applied every change that was committed before the call. Does not wait for a
-    /// node that is not `Ready`, has left the swarm, or has no running agent. Does nothing in a cluster without agents.
+    /// Waits until the nodes of this node's cluster have applied every change that was committed before the
+    /// call. Does not wait for a node that is not `Ready`, has left the swarm, or has no running agent. Does
+    /// nothing in a cluster without agents.
     ///
     /// # Errors
     /// No manager leads, or a node is still behind after a minute.

@@ -1,4 +1,5 @@
-//! Collects the results of suites from several processes in one file of JSON lines. `cargo xtask test` summarizes the file.
+//! Collects the results of suites from several processes in one file of JSON lines. `cargo xtask test`
+//! summarizes the file.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;

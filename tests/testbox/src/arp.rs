@@ -1,7 +1,8 @@
 //! `skep-testbox arp`: prints which hosts answer ARP requests for an address, or announce that address.
 //!
-//! Run this command on a machine whose kernel drops all incoming ARP packets. That kernel never gets an answer, so it repeats its ARP
-//! request every `retrans_time_ms`. This program still sees every answer and announcement.
+//! Run this command on a machine whose kernel drops all incoming ARP packets. That kernel never gets an
+//! answer, so it repeats its ARP request every `retrans_time_ms`. This program still sees every answer and
+//! announcement.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};

@@ -1,4 +1,5 @@
-//! `skep-testbox answers`: keeps sending UDP requests to an address, and prints the longest time without a response.
+//! `skep-testbox answers`: keeps sending UDP requests to an address, and prints the longest time without a
+//! response.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
@@ -11,7 +12,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use crate::arguments::Arguments;
 use crate::json::unix_ms;
 
-/// The number of flows, which are used in turn. A dying task breaks some of them but not all, so the result shows whether the address itself responds.
+/// The number of flows, which are used in turn. A dying task breaks some of them but not all, so the result
+/// shows whether the address itself responds.
 const FLOWS: usize = 16;
 
 /// How long to wait for responses after the last request.
@@ -99,7 +101,8 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
             }
         }
     }
-    // Otherwise, an address that stopped responding would show no gap at all. The time after the last request is no gap.
+    // Otherwise, an address that stopped responding would show no gap at all. The time after the last request
+    // is no gap.
     let silence = length.saturating_sub(last.duration_since(begin));
     gaps.note(silence, unix_ms().saturating_sub(last.elapsed().as_millis()));
     println!(

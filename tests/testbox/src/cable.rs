@@ -1,8 +1,9 @@
 //! `skep-testbox cable`: pulls the cable of a test node at the moment when the node is killed.
 //!
-//! A real host that loses power falls silent. But when a test node's first process is killed, the kernel ends the other processes one
-//! by one. Their sockets then send closing packets, so the switch port must go down first. The first process holds a named pipe open
-//! (the *life line*), and this command watches the pipe. The kernel closes that pipe before it kills the other processes.
+//! A real host that loses power falls silent. But when a test node's first process is killed, the kernel ends
+//! the other processes one by one. Their sockets then send closing packets, so the switch port must go down
+//! first. The first process holds a named pipe open (the *life line*), and this command watches the pipe. The
+//! kernel closes that pipe before it kills the other processes.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Read, Write};

@@ -1,4 +1,5 @@
-//! `skep-testbox connect`: opens new TCP connections at a fixed rate, and prints which failed and how many were late.
+//! `skep-testbox connect`: opens new TCP connections at a fixed rate, and prints which failed and how many
+//! were late.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! `skep-testbox get`, `udp` and `stream`: these commands send requests at fixed intervals, and print one JSON line per request. This
-//! file also sets the number of failures after which a command stops.
+//! `skep-testbox get`, `udp` and `stream`: these commands send requests at fixed intervals, and print one
+//! JSON line per request. This file also sets the number of failures after which a command stops.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -17,7 +17,8 @@ struct Target {
     path: String,
 }
 
-/// Parses `http://host[:port]/path`, with IPv6 addresses in brackets. A host that is not an address is resolved by DNS.
+/// Parses `http://host[:port]/path`, with IPv6 addresses in brackets. A host that is not an address is
+/// resolved by DNS.
 fn parse_url(url: &str) -> Result<Target, String> {
     let rest = url
         .strip_prefix("http://")
@@ -64,7 +65,8 @@ fn report(number: usize, started: Duration, took: Duration, result: Result<(u16,
 /// Sequential requests stop after this many failures.
 const MAX_FAILURES: usize = 3;
 
-/// Starts one request every interval, each on a thread of its own, so that a slow one delays none. SIGTERM ends that early.
+/// Starts one request every interval, each on a thread of its own, so that a slow one delays none. SIGTERM
+/// ends that early.
 fn schedule<F>(arguments: &Arguments<'_>, request: F) -> Result<(), String>
 where
     F: Fn(Duration) -> std::io::Result<(u16, String)> + Copy + Send + Sync,

@@ -1,8 +1,9 @@
-//! `skep-testbox init`: the first process of a test node. It gives the node its own `/run`, `/sys`, files and host name. Killing this
-//! process ends everything in the node.
+//! `skep-testbox init`: the first process of a test node. It gives the node its own `/run`, `/sys`, files and
+//! host name. Killing this process ends everything in the node.
 //!
-//! Its standard input is a pipe from the test harness (the *life line*). When the harness dies for any reason, the pipe closes and the
-//! node ends. A node that should outlive the harness gets /dev/null and `--detached` instead.
+//! Its standard input is a pipe from the test harness (the *life line*). When the harness dies for any
+//! reason, the pipe closes and the node ends. A node that should outlive the harness gets /dev/null and
+//! `--detached` instead.
 
 use std::fs;
 use std::io::{ErrorKind, Read};
@@ -15,7 +16,8 @@ use nix::sys::wait::wait;
 
 use crate::arguments::Arguments;
 
-/// The new /run and /sys are assembled here before they replace the old ones. The file system here is private to this mount namespace.
+/// The new /run and /sys are assembled here before they replace the old ones. The file system here is private
+/// to this mount namespace.
 const STAGING_DIR: &str = "/mnt";
 
 /// Runs as process 1 of new mount, network, UTS and PID namespaces.
@@ -39,7 +41,8 @@ pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
     write("/proc/sys/kernel/hostname", name)?;
     // dockerd sets the FORWARD policy to DROP only where it finds forwarding off, as on most machines.
     write("/proc/sys/net/ipv4/ip_forward", "0")?;
-    // Disables the rate limit of ICMP rejections. Otherwise, programs that send several requests to a closed port at once would wait for their timeout.
+    // Disables the rate limit of ICMP rejections. Otherwise, programs that send several requests to a closed
+    // port at once would wait for their timeout.
     write("/proc/sys/net/ipv4/icmp_ratelimit", "0")?;
     if arguments.value("--detached").is_none() {
         std::thread::spawn(die_with_the_harness);
@@ -54,7 +57,8 @@ pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
     }
 }
 
-/// Opens the named pipe whose closing tells the switch that this node has died. It is opened for reading and writing, because the reader may not exist yet.
+/// Opens the named pipe whose closing tells the switch that this node has died. It is opened for reading and
+/// writing, because the reader may not exist yet.
 fn open_liveness_pipe(path: &str) -> Result<fs::File, String> {
     let both = fs::OpenOptions::new().read(true).write(true).open(path);
     both.map_err(|error| format!("{path}: {error}"))

@@ -1,4 +1,5 @@
-//! Formats strings, times and error names (timeout, refused, reset) for the JSON lines that the commands print.
+//! Formats strings, times and error names (timeout, refused, reset) for the JSON lines that the commands
+//! print.
 
 use std::io::ErrorKind;
 use std::time::SystemTime;

@@ -1,5 +1,6 @@
-//! `skep-testbox load`: sends as much traffic as the target can handle, and prints throughput, CPU time and latency percentiles.
-//! `load/tcp.rs` sends TCP, `load/udp.rs` sends UDP, and `load/dns.rs` sends DNS queries. The server is in `load/target.rs`.
+//! `skep-testbox load`: sends as much traffic as the target can handle, and prints throughput, CPU time and
+//! latency percentiles. `load/tcp.rs` sends TCP, `load/udp.rs` sends UDP, and `load/dns.rs` sends DNS
+//! queries. The server is in `load/target.rs`.
 
 pub mod cpu;
 mod dns;
@@ -15,7 +16,8 @@ use self::run::{Options, Outcome};
 use crate::arguments::Arguments;
 use crate::resolve::parse_address;
 
-/// Prints one JSON line: how much in how many seconds, the time of CPU that both ends used, and how long an exchange took.
+/// Prints one JSON line: how much in how many seconds, the time of CPU that both ends used, and how long an
+/// exchange took.
 pub fn load(arguments: &Arguments<'_>) -> Result<(), String> {
     pin(arguments)?;
     let options = Options {

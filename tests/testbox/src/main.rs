@@ -1,5 +1,5 @@
-//! `skep-testbox`, the helper program inside test nodes and test images. It is linked statically, so that it runs in an otherwise
-//! empty image. Each command has its own file. See `arguments.rs` for all options.
+//! `skep-testbox`, the helper program inside test nodes and test images. It is linked statically, so that it
+//! runs in an otherwise empty image. Each command has its own file. See `arguments.rs` for all options.
 
 mod arguments;
 mod arp;

@@ -1,5 +1,5 @@
-//! `skep-testbox registry`: a password-protected image registry for `docker pull`. It follows the Registry HTTP API v2
-//! (docs/content/spec/api.md in the `distribution` project).
+//! `skep-testbox registry`: a password-protected image registry for `docker pull`. It follows the Registry
+//! HTTP API v2 (docs/content/spec/api.md in the `distribution` project).
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -14,7 +14,8 @@ use crate::arguments::Arguments;
 const TLS_HANDSHAKE: u8 = 0x16;
 
 struct Registry {
-    /// Holds `manifests/REFERENCE` (a tag's is a link to its digest's) and `blobs/DIGEST`, for repositories of any name.
+    /// Holds `manifests/REFERENCE` (a tag's is a link to its digest's) and `blobs/DIGEST`, for repositories
+    /// of any name.
     root: PathBuf,
     /// Value of the header that clients have to send.
     authorization: String,
@@ -47,7 +48,8 @@ impl Registry {
         connection.set_read_timeout(Some(Duration::from_secs(30)))?;
         let mut reader = BufReader::new(connection.try_clone()?);
         if reader.fill_buf()?.first() == Some(&TLS_HANDSHAKE) {
-            // dockerd tries TLS first. With the containerd image store, it falls back to HTTP only after an HTTP response.
+            // dockerd tries TLS first. With the containerd image store, it falls back to HTTP only after an
+            // HTTP response.
             connection.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")?;
             // Closing with unread data would reset the connection.
             return std::io::copy(&mut reader, &mut std::io::sink()).map(drop);

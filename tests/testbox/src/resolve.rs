@@ -1,7 +1,9 @@
-//! A DNS client and a DNS server over UDP (RFC 1035, RFC 3596). `skep-testbox resolve` is the client, and can print each change of a
-//! name's addresses. `skep-testbox names` is the server, and answers from a fixed table.
+//! A DNS client and a DNS server over UDP (RFC 1035, RFC 3596). `skep-testbox resolve` is the client, and can
+//! print each change of a name's addresses. `skep-testbox names` is the server, and answers from a fixed
+//! table.
 //!
-//! libc's resolver is not used, because it does not work in a static program and hides the server's exact answer.
+//! libc's resolver is not used, because it does not work in a static program and hides the server's exact
+//! answer.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! `skep-testbox serve`: the test server for HTTP requests and sessions. Each response contains the server's name, and the client's address as the server sees it. See `udp_server.rs` for UDP.
+//! `skep-testbox serve`: the test server for HTTP requests and sessions. Each response contains the server's
+//! name, and the client's address as the server sees it. See `udp_server.rs` for UDP.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -6,12 +7,14 @@ use std::time::Duration;
 
 use crate::{json, udp_server, websocket};
 
-/// Serves HTTP on this port of an address, and UDP on that of all IPv4 addresses, until the process is killed.
+/// Serves HTTP on this port of an address, and UDP on that of all IPv4 addresses, until the process is
+/// killed.
 ///
-/// `GET /` answers once, `GET /stream` sends a line every 50 ms until the client goes away,
-/// `GET /sleep/<ms>` answers after a pause, `GET .../request` with the request itself. A WebSocket gets its messages back.
+/// `GET /` answers once, `GET /stream` sends a line every 50 ms until the client goes away, `GET /sleep/<ms>`
+/// answers after a pause, `GET .../request` with the request itself. A WebSocket gets its messages back.
 ///
-/// A connection whose first line is `ECHO`, `IDLE` or `STREAM <bytes/s>` is a session. It first gets the server's name. Then its lines are echoed, or each line gets a response, or it gets numbered lines forever.
+/// A connection whose first line is `ECHO`, `IDLE` or `STREAM <bytes/s>` is a session. It first gets the
+/// server's name. Then its lines are echoed, or each line gets a response, or it gets numbered lines forever.
 pub fn serve(address: &str, port: u16) -> Result<(), String> {
     let listener =
         TcpListener::bind((address, port)).map_err(|error| format!("listen on TCP {port}: {error}"))?;
@@ -45,7 +48,8 @@ pub fn serve_forever(listener: TcpListener, socket: UdpSocket) {
     }
 }
 
-/// Exits on SIGTERM. As PID 1 of a container, the process would ignore the signal without a handler, and every stop would take the whole grace period.
+/// Exits on SIGTERM. As PID 1 of a container, the process would ignore the signal without a handler, and
+/// every stop would take the whole grace period.
 pub fn exit_on_sigterm() -> Result<(), String> {
     let signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGTERM]);
     let mut signals = signals.map_err(|error| format!("SIGTERM: {error}"))?;

@@ -1,5 +1,6 @@
-//! `skep-testbox session`: opens many long-lived connections to a test server, and prints the result of each. One thread serves all
-//! connections, so a thousand idle ones cost nothing. `session/flow.rs` defines what a single connection sends and expects.
+//! `skep-testbox session`: opens many long-lived connections to a test server, and prints the result of each.
+//! One thread serves all connections, so a thousand idle ones cost nothing. `session/flow.rs` defines what a
+//! single connection sends and expects.
 
 mod flow;
 
@@ -15,8 +16,8 @@ use crate::json;
 use crate::resolve::parse_address;
 use flow::{Flow, Kind, Options};
 
-/// Opens `--count` sessions, says `{"event":"open",...}`, keeps them for `--seconds` (or until SIGTERM) and then prints
-/// one line for each. A session is ok if it made progress once more after the end of that time.
+/// Opens `--count` sessions, says `{"event":"open",...}`, keeps them for `--seconds` (or until SIGTERM) and
+/// then prints one line for each. A session is ok if it made progress once more after the end of that time.
 pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
     let options = options(arguments)?;
     let count: usize = arguments.number("--count", 1);

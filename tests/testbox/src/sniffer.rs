@@ -13,7 +13,8 @@ use crate::arguments::Arguments;
 /// The socket buffer for frames that arrive while this process is not scheduled.
 const BUFFER: usize = 64 << 20;
 
-/// Listens on all interfaces until SIGTERM, then prints how many frames there were, and how many of them held `--text`.
+/// Listens on all interfaces until SIGTERM, then prints how many frames there were, and how many of them held
+/// `--text`.
 pub fn overhear(arguments: &Arguments<'_>) -> Result<(), String> {
     let text = arguments.value("--text").ok_or("--text is missing")?.as_bytes();
     let stop = Arc::new(AtomicBool::new(false));

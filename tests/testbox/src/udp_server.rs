@@ -1,6 +1,8 @@
-//! The UDP half of the test server (`serve.rs`). Each reply is sent from the address to which the request was sent.
+//! The UDP half of the test server (`serve.rs`). Each reply is sent from the address to which the request was
+//! sent.
 //!
-//! This needs care on a machine with several addresses, because an unbound socket would answer from the interface's first address.
+//! This needs care on a machine with several addresses, because an unbound socket would answer from the
+//! interface's first address.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};

@@ -1,5 +1,5 @@
-//! `skep-testbox websocket`: keeps WebSocket sessions open, and prints the result of each. This file also has the server side, which
-//! echoes every message.
+//! `skep-testbox websocket`: keeps WebSocket sessions open, and prints the result of each. This file also has
+//! the server side, which echoes every message.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
@@ -75,7 +75,8 @@ fn run_session(mut session: WebSocket<TcpStream>, end: Instant) -> (u64, Option<
     (messages, None)
 }
 
-/// Completes the handshake for this `Sec-WebSocket-Key`, and then echoes messages until the client disconnects.
+/// Completes the handshake for this `Sec-WebSocket-Key`, and then echoes messages until the client
+/// disconnects.
 pub fn echo(mut connection: TcpStream, key: &str) -> std::io::Result<()> {
     let accept = derive_accept_key(key.as_bytes());
     std::io::Write::write_all(

@@ -1,5 +1,5 @@
-//! Stands in for a gateway. Answers the ACME server's challenges with the data that a gateway would receive. Supports HTTP (http-01,
-//! RFC 8555, 8.3) and TLS (tls-alpn-01, RFC 8737).
+//! Stands in for a gateway. Answers the ACME server's challenges with the data that a gateway would receive.
+//! Supports HTTP (http-01, RFC 8555, 8.3) and TLS (tls-alpn-01, RFC 8737).
 
 use std::net::SocketAddr;
 use std::sync::Arc;

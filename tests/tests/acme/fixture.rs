@@ -1,4 +1,5 @@
-//! The test set-up: a manager in this process, an ACME server, and a simulated node that receives the gateway's assignments.
+//! The test set-up: a manager in this process, an ACME server, and a simulated node that receives the
+//! gateway's assignments.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

@@ -1,5 +1,6 @@
-//! Tests that the leader orders certificates from a real ACME server (`pebble`). That server checks the challenges at a gateway. The
-//! manager is real, too. `fixture.rs` simulates the swarm's only node, including the agent and the gateway.
+//! Tests that the leader orders certificates from a real ACME server (`pebble`). That server checks the
+//! challenges at a gateway. The manager is real, too. `fixture.rs` simulates the swarm's only node, including
+//! the agent and the gateway.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, too")]
 
@@ -100,7 +101,8 @@ async fn the_next_leader_goes_on_with_the_same_order() {
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(!stage.log().contains("Attempting to validate"), "{}", stage.log());
     stage.hold(false);
-    // The leader dies again after the server has validated the challenge, and again after it has issued the certificate.
+    // The leader dies again after the server has validated the challenge, and again after it has issued the
+    // certificate.
     for line in ["Attempting to validate", "Issued certificate"] {
         let logged = async {
             while !stage.log().contains(line) {

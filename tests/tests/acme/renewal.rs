@@ -1,4 +1,5 @@
-//! Tests renewal times (ARI, RFC 9773). Debian's `pebble` does not support ARI yet, so the test uses the answer from the RFC.
+//! Tests renewal times (ARI, RFC 9773). Debian's `pebble` does not support ARI yet, so the test uses the
+//! answer from the RFC.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;

@@ -1,4 +1,5 @@
-//! The random actions that one round of the chaos test can take. At the end of a round, every node is running again.
+//! The random actions that one round of the chaos test can take. At the end of a round, every node is running
+//! again.
 
 use std::net::Ipv4Addr;
 use std::thread::{scope, sleep};

@@ -1,7 +1,9 @@
-//! A chaos test for managers. At random, managers join, leave, change roles, move, are killed or are restored. The links are slow and
-//! lossy, and the state is large. After each round, the swarm must have elected a leader by itself and kept every write.
+//! A chaos test for managers. At random, managers join, leave, change roles, move, are killed or are
+//! restored. The links are slow and lossy, and the state is large. After each round, the swarm must have
+//! elected a leader by itself and kept every write.
 //!
-//! The test runs only on request: `SKEP_CHAOS_MINUTES=60 cargo test --workspace --test chaos`. Set `SKEP_CHAOS_SEED` to repeat a run.
+//! The test runs only on request: `SKEP_CHAOS_MINUTES=60 cargo test --workspace --test
+//! chaos`. Set `SKEP_CHAOS_SEED` to repeat a run.
 
 mod actions;
 mod world;

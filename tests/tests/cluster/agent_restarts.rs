@@ -1,6 +1,6 @@
-//! Pauses, restarts and kills agents. Open connections must survive with only a short pause. The same must hold when
-//! agents change how they attach their eBPF programs (`--attach`). A service's only task must still get new connections while its
-//! agent is down.
+//! Pauses, restarts and kills agents. Open connections must survive with only a short pause. The same must
+//! hold when agents change how they attach their eBPF programs (`--attach`). A service's only task must still
+//! get new connections while its agent is down.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::sleep;
@@ -33,7 +33,8 @@ pub const TESTS: &[Test<Cluster>] = &[
     ),
 ];
 
-/// Even a brief outage causes a longer gap, because TCP waits 0.2 s, then 0.4 s, then 0.8 s. The data plane's own tests count lost packets. Here the machine is busy starting agents.
+/// Even a brief outage causes a longer gap, because TCP waits 0.2 s, then 0.4 s, then 0.8 s. The data plane's
+/// own tests count lost packets. Here the machine is busy starting agents.
 const MAX_GAP_MS: u64 = 1000;
 /// The kernel stops an interface for some milliseconds to give it its first clsact qdisc.
 const MAX_QDISC_GAP_MS: u64 = 2000;
@@ -99,7 +100,8 @@ fn under_sessions(cluster: &Cluster, what: &str, change: impl Fn() -> Result<()>
     Ok(gap)
 }
 
-/// Returns the result of `work`, and the longest time in ms for which the machine did not schedule a waiting thread meanwhile.
+/// Returns the result of `work`, and the longest time in ms for which the machine did not schedule a waiting
+/// thread meanwhile.
 fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, u64) {
     std::thread::scope(|scope| {
         let (stop, stopped) = mpsc::channel::<()>();

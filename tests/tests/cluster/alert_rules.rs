@@ -1,9 +1,10 @@
-//! Provokes each alert, and waits until both Prometheus and `skep alert` report it. No alert may fire before the first fault, and all
-//! alerts must have ended when the test ends. The faults are in `alert_rules/faults.rs`, and the rules are in
-//! `packaging/prometheus/skep.rules.yml`.
+//! Provokes each alert, and waits until both Prometheus and `skep alert` report it. No alert may fire before
+//! the first fault, and all alerts must have ended when the test ends. The faults are in
+//! `alert_rules/faults.rs`, and the rules are in `packaging/prometheus/skep.rules.yml`.
 //!
-//! The test uses the shipped rules, but shortens their durations from minutes to seconds (`alert_rules/collector.rs`). With the real durations,
-//! harmless events such as a deploy or a reboot must fire no rule. `promtool` checks that with `causes/quiet.yml`.
+//! The test uses the shipped rules, but shortens their durations from minutes to seconds
+//! (`alert_rules/collector.rs`). With the real durations, harmless events such as a deploy or a reboot must
+//! fire no rule. `promtool` checks that with `causes/quiet.yml`.
 
 mod collector;
 mod faults;

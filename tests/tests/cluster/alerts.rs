@@ -1,6 +1,7 @@
-//! Tests `skep alert`. The user's webhook must get one alert when a fault begins and one when it ends, even if the leader changes. If
-//! the webhook refuses an alert, Skep must show the failure and send the alert again. The webhook's address must stay secret. Wherever
-//! else Skep reports a fault, it must use the same words as the alert.
+//! Tests `skep alert`. The user's webhook must get one alert when a fault begins and one when it ends, even
+//! if the leader changes. If the webhook refuses an alert, Skep must show the failure and send the alert
+//! again. The webhook's address must stay secret. Wherever else Skep reports a fault, it must use the same
+//! words as the alert.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -118,7 +119,8 @@ fn shows_it(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// `skep status`, `doctor`, `explain` and the dashboard show the alert's text and remedy. The metrics have its name.
+/// `skep status`, `doctor`, `explain` and the dashboard show the alert's text and remedy. The metrics have
+/// its name.
 fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
     let taken = webhook.received();
     let alerts = taken.iter().filter_map(|message| message["alerts"].as_array());

@@ -1,5 +1,5 @@
-//! Tests locked managers (`--autolock`, `swarm unlock`), a lost quorum, and `swarm init --force-new-cluster`. Also tests an exhausted
-//! address pool. These tests use a separate cluster.
+//! Tests locked managers (`--autolock`, `swarm unlock`), a lost quorum, and `swarm init --force-new-cluster`.
+//! Also tests an exhausted address pool. These tests use a separate cluster.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -94,7 +94,8 @@ fn is_locked_and_unlocked(node: &Node) -> Result<()> {
     ensure!(first.starts_with("SWMKEY-1-"), "{first}");
     let key = node.docker_ok(&["swarm", "unlock-key", "--rotate", "--quiet"])?;
     ensure!(key != first);
-    // The lock is applied shortly after the spec changes. A start before that is still unlocked, or needs the first key.
+    // The lock is applied shortly after the spec changes. A start before that is still unlocked, or needs the
+    // first key.
     until("a locked manager", DEFAULT_TIMEOUT, || {
         node.restart_agent()?;
         ensure!(local_state(node)? == "locked");
@@ -189,7 +190,8 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
     Ok(())
 }
 
-/// A manager that leaves waits for the next leader. Without its vote the other manager would never lead again.
+/// A manager that leaves waits for the next leader. Without its vote the other manager would never lead
+/// again.
 fn leaves_while_nobody_leads(one: &Node, two: &Node) -> Result<()> {
     one.stop_agent(Signal::SIGKILL)?;
     let says = |text: &str| {

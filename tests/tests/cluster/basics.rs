@@ -1,5 +1,6 @@
-//! Tests the basics. Three managers form a swarm, and a service's tasks are spread over the nodes. Every node must answer on the
-//! published port, and DNS names and virtual IPs must reach all tasks. Removing the services must leave nothing behind.
+//! Tests the basics. Three managers form a swarm, and a service's tasks are spread over the nodes. Every node
+//! must answer on the published port, and DNS names and virtual IPs must reach all tasks. Removing the
+//! services must leave nothing behind.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
-//! Tests network faults between hosts, such as a closed port, a smaller MTU on the path, or a duplicate subnet. The affected hosts
-//! must report each fault until it is repaired. New tasks must avoid a node that most other nodes cannot reach.
+//! Tests network faults between hosts, such as a closed port, a smaller MTU on the path, or a duplicate
+//! subnet. The affected hosts must report each fault until it is repaired. New tasks must avoid a node that
+//! most other nodes cannot reach.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,8 @@ fn message(cluster: &Cluster, node: &Node) -> Result<String> {
         .docker_ok(&["node", "inspect", "--format", "{{.Status.Message}}", node.name()])
 }
 
-/// Waits until the node's message in `docker node inspect` contains all `parts`, or is empty if `parts` is empty.
+/// Waits until the node's message in `docker node inspect` contains all `parts`, or is empty if `parts` is
+/// empty.
 fn wait_for_message(cluster: &Cluster, node: &Node, parts: &[&str]) -> Result<()> {
     let what = format!("{}: {}", node.name(), parts.join(", and "));
     let (_, took) = until(&what, DEFAULT_TIMEOUT, || {

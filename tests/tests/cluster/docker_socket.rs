@@ -1,5 +1,6 @@
-//! Tests the Docker socket after `skep docker-socket take`. Skep must answer plain docker commands on that socket. While the agent is
-//! stopped, the Docker Engine must answer instead, and requests about the swarm must get an error.
+//! Tests the Docker socket after `skep docker-socket take`. Skep must answer plain docker commands on that
+//! socket. While the agent is stopped, the Docker Engine must answer instead, and requests about the swarm
+//! must get an error.
 
 use std::fs;
 use std::os::fd::OwnedFd;

@@ -1,5 +1,5 @@
-//! Tests `skep doctor` and `skep status`. They must find nothing on a healthy node, and must find each fault that the test injects. If
-//! a node's network does not come up, the reason must appear wherever users look.
+//! Tests `skep doctor` and `skep status`. They must find nothing on a healthy node, and must find each fault
+//! that the test injects. If a node's network does not come up, the reason must appear wherever users look.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ pub const TESTS: &[Test<Cluster>] = &[
     ("the_doctor_finds_what_is_broken", the_doctor_finds_what_is_broken),
 ];
 
-/// Each entry has a fault's name in the doctor's output, the script that causes it, and the script that fixes it.
+/// Each entry has a fault's name in the doctor's output, the script that causes it, and the script that fixes
+/// it.
 const FAULTS: &[(&str, &str, &str)] = &[
     ("bpffs", "umount /sys/fs/bpf", "mount -t bpf bpf /sys/fs/bpf"),
     (

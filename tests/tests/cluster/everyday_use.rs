@@ -1,5 +1,6 @@
-//! Tests everyday use: plain containers on attachable networks, and `docker run`, `logs` and `attach` through Skep. Also covers
-//! service updates, access to outside names and addresses, large packets, and a virtual IP without tasks.
+//! Tests everyday use: plain containers on attachable networks, and `docker run`, `logs` and `attach` through
+//! Skep. Also covers service updates, access to outside names and addresses, large packets, and a virtual IP
+//! without tasks.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,8 @@ pub const TESTS: &[Test<Cluster>] = &[
     ("big_packets_arrive", big_packets_arrive),
 ];
 
-/// The CLI watches a service for this long after the service has converged. `basics.rs` tests the default of 5 s.
+/// The CLI watches a service for this long after the service has converged. `basics.rs` tests the default of
+/// 5 s.
 const SHORT_MONITOR: &str = "--update-monitor=1s";
 
 fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()> {

@@ -1,5 +1,5 @@
-//! Tests that no request fails while a swarm of three nodes suffers faults. The tests kill a container, restart or crash an agent, and
-//! cut off a manager. They also kill a node and bring it back.
+//! Tests that no request fails while a swarm of three nodes suffers faults. The tests kill a container,
+//! restart or crash an agent, and cut off a manager. They also kill a node and bring it back.
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -1,4 +1,7 @@
-//! Basic tests on three nodes with the stock docker CLI. Most tests share one swarm and run in a fixed order, beginning with `basics.rs` (the first service). Four groups have their own clusters: `autolock_quorum.rs` with `recovery.rs`, `node_lifecycle.rs` (one node), `cloud.rs`, and `migrate_rescue.rs` (migration from Docker Swarm). `tests/tests/swarm/` has more tests, sorted by topic.
+//! Basic tests on three nodes with the stock docker CLI. Most tests share one swarm and run in a fixed order,
+//! beginning with `basics.rs` (the first service). Four groups have their own clusters: `autolock_quorum.rs`
+//! with `recovery.rs`, `node_lifecycle.rs` (one node), `cloud.rs`, and `migrate_rescue.rs` (migration from
+//! Docker Swarm). `tests/tests/swarm/` has more tests, sorted by topic.
 
 mod agent_restarts;
 mod alert_rules;

@@ -1,4 +1,6 @@
-//! Tests how hosts forward published ports during a migration. The first node is a Skep swarm. The other two are a real Docker swarm, and their agents run in forwarding-only mode. Docker's routing mesh needs IPVS, so a port in host mode stands in for it.
+//! Tests how hosts forward published ports during a migration. The first node is a Skep swarm. The other two
+//! are a real Docker swarm, and their agents run in forwarding-only mode. Docker's routing mesh needs IPVS,
+//! so a port in host mode stands in for it.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -148,7 +150,8 @@ impl Fixture {
         self.cluster.node(number).address()
     }
 
-    /// Gives these hosts the table in which the hosts `serving` serve the moving port. Returns their warnings.
+    /// Gives these hosts the table in which the hosts `serving` serve the moving port. Returns their
+    /// warnings.
     fn set(&self, numbers: &[usize], serving: &[usize]) -> Result<Vec<Value>> {
         let addresses =
             |numbers: &[usize]| Vec::from_iter(numbers.iter().map(|number| self.address(*number)));
@@ -174,8 +177,8 @@ impl Fixture {
         Ok(warnings)
     }
 
-    /// Waits until the client's requests to a port of the node reach a task whose host name begins with `task`, and that task sees
-    /// `source`. Returns the host name.
+    /// Waits until the client's requests to a port of the node reach a task whose host name begins with
+    /// `task`, and that task sees `source`. Returns the host name.
     fn wait_for(&self, number: usize, port: u16, task: &str, source: Ipv4Addr) -> Result<String> {
         let (name, _) = until(&format!("port {port} of node {number}"), DEFAULT_TIMEOUT, || {
             let mut name = String::new();
@@ -334,7 +337,8 @@ impl Fixture {
         node.filter_sources(false)
     }
 
-    /// Ends the forwarding with an agent, without one, and by a purge. The third node also shows that forwarding-only mode ends with Swarm mode.
+    /// Ends the forwarding with an agent, without one, and by a purge. The third node also shows that
+    /// forwarding-only mode ends with Swarm mode.
     fn nothing_is_left(&mut self) -> Result<()> {
         drop(self.agents.pop());
         let three = self.cluster.node(3);

@@ -1,4 +1,5 @@
-//! Tests `skep migrate plan`, `leave`, `rescue`, `status` and `release` against a real Docker swarm with two managers. Uses a separate cluster.
+//! Tests `skep migrate plan`, `leave`, `rescue`, `status` and `release` against a real Docker swarm with two
+//! managers. Uses a separate cluster.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -31,7 +32,8 @@ fn has_seen(node: &Node, expected: &str) -> Result<()> {
     Ok(())
 }
 
-/// Creates a Docker swarm whose database runs on the second node, copies the first node's swarm directory, and dissolves the swarm. Returns the swarm's list of nodes.
+/// Creates a Docker swarm whose database runs on the second node, copies the first node's swarm directory,
+/// and dissolves the swarm. Returns the swarm's list of nodes.
 fn old_swarm(cluster: &Cluster) -> Result<String> {
     let one = cluster.node(1);
     let two = cluster.node(2);
@@ -86,7 +88,8 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
     let nodes = one
         .engine(&["node", "inspect", "--format", NODES, one.name(), two.name()])?
         .ok()?;
-    // These nodes cannot reach each other by SSH. `plan` shows the plan all the same, and `run` changes nothing.
+    // These nodes cannot reach each other by SSH. `plan` shows the plan all the same, and `run` changes
+    // nothing.
     let no_ssh = ["--ssh", "false {address}"];
     let plan = one.skep_output(&[&["migrate", "plan"], &no_ssh[..]].concat())?;
     ensure!(

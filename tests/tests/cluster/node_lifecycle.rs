@@ -1,6 +1,6 @@
-//! Tests one node from `swarm init` to `swarm leave`, on a separate cluster. In between, the node's address changes, its agent dies,
-//! and a new volume driver hangs. A client also disconnects in the middle of `swarm leave`. Nothing may be left afterwards. The last
-//! test turns on Docker's `userns-remap`.
+//! Tests one node from `swarm init` to `swarm leave`, on a separate cluster. In between, the node's address
+//! changes, its agent dies, and a new volume driver hangs. A client also disconnects in the middle of
+//! `swarm leave`. Nothing may be left afterwards. The last test turns on Docker's `userns-remap`.
 
 mod boot;
 mod plugins;
@@ -115,7 +115,8 @@ fn remapped_users_read_their_secrets(node: &Node) -> Result<()> {
 }
 
 fn changes_of_the_engine_are_seen(node: &Node) -> Result<()> {
-    // A volume driver whose server is down: a mount waits until the file /run/shelf/up exists, and fails then.
+    // A volume driver whose server is down: a mount waits until the file /run/shelf/up exists, and fails
+    // then.
     let driver = r#"
 import http.server, json, os, socketserver, time
 class Driver(http.server.BaseHTTPRequestHandler):
@@ -155,7 +156,8 @@ socketserver.ThreadingUnixStreamServer("/run/docker/plugins/shelf.sock", Driver)
     Ok(())
 }
 
-/// A dead agent must not block the Engine's lists of drivers and volumes. After a crash, its socket still exists.
+/// A dead agent must not block the Engine's lists of drivers and volumes. After a crash, its socket still
+/// exists.
 fn a_dead_agent_holds_nobody_up(node: &Node) -> Result<()> {
     node.stop_agent(Signal::SIGKILL)?;
     let retries = plugin_retries(node)?;
@@ -174,7 +176,8 @@ fn plugin_retries(node: &Node) -> Result<usize> {
     Ok(messages.iter().map(|message| log.matches(message).count()).sum())
 }
 
-/// While the mount hangs, the Engine answers no inspection of that container. An agent that starts inspects all containers.
+/// While the mount hangs, the Engine answers no inspection of that container. An agent that starts inspects
+/// all containers.
 fn a_mount_that_hangs_holds_no_other_task_up(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let create = "service create --quiet --detach --name stuck --restart-condition none \
@@ -223,7 +226,8 @@ fn is_reached_at(cluster: &Cluster, address: Ipv4Addr) -> Result<()> {
     Ok(())
 }
 
-/// Sends an init or a leave, and disconnects as soon as the state directory shows that the agent has begun it.
+/// Sends an init or a leave, and disconnects as soon as the state directory shows that the agent has begun
+/// it.
 fn interrupted(node: &Node, path: &str, body: &str) -> Result<()> {
     let state = PathBuf::from(format!("/proc/{}/root/var/lib/skep", node.agent()?.pid));
     let files = || [skep_manager::state_dir::MARKER_FILE, "node.json"].map(|name| state.join(name).exists());

@@ -1,5 +1,6 @@
-//! Tests the procedures in docs/guides/disaster-recovery.md for changed addresses and lost hosts. Covers `skep swarm reconnect`, `skep backup` and
-//! `restore`, and copying the state directory to another host. These tests reuse the cluster of `autolock_quorum.rs`.
+//! Tests the procedures in docs/guides/disaster-recovery.md for changed addresses and lost hosts. Covers
+//! `skep swarm reconnect`, `skep backup` and `restore`, and copying the state directory to another host.
+//! These tests reuse the cluster of `autolock_quorum.rs`.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -45,7 +46,8 @@ fn sh(node: &Node, script: &str) -> Result<String> {
     node.exec(&["sh", "-ec", script])?.ok()
 }
 
-/// Checks that the swarm knows the manager by `address`, and that all `tasks` of the service respond there and have their secret.
+/// Checks that the swarm knows the manager by `address`, and that all `tasks` of the service respond there
+/// and have their secret.
 fn serves_at(cluster: &Cluster, manager: &Node, address: Ipv4Addr, tasks: usize) -> Result<()> {
     let format = "{{.Status.State}} {{.Status.Addr}} {{.ManagerStatus.Addr}}";
     until(&format!("the manager at {address}"), DEFAULT_TIMEOUT, || {

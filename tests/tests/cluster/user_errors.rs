@@ -1,6 +1,6 @@
-//! Tests the error messages for users' mistakes in the docker CLI. The cases include a name or port in use, an unknown image, and an
-//! impossible constraint. Others are overlapping subnets, a wrong join token and a missing capability. A refused command must change
-//! nothing.
+//! Tests the error messages for users' mistakes in the docker CLI. The cases include a name or port in use,
+//! an unknown image, and an impossible constraint. Others are overlapping subnets, a wrong join token and a
+//! missing capability. A refused command must change nothing.
 
 use std::io::{ErrorKind, Read};
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
@@ -338,8 +338,8 @@ fn the_agent_refuses_to_start_where_it_could_not_work(cluster: &Cluster) -> Resu
     Ok(())
 }
 
-/// At boot, systemd holds the Engine's socket and starts the Engine only after the agent is ready. So nothing that the agent
-/// does before may wait for the Engine.
+/// At boot, systemd holds the Engine's socket and starts the Engine only after the agent is ready. So nothing
+/// that the agent does before may wait for the Engine.
 fn the_agent_is_ready_before_the_engine_answers(cluster: &Cluster) -> Result<()> {
     // The node has a /run of its own, but the machine's /tmp.
     let directory = tempfile::tempdir()?;

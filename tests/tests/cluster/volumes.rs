@@ -1,8 +1,9 @@
-//! Moves PostgreSQL (under pgbench), SQLite, Redis and a counting writer between nodes, while nodes and agents are killed and disks
-//! fill up. After each move, every database passes its own check and has each commit that it ever confirmed.
+//! Moves PostgreSQL (under pgbench), SQLite, Redis and a counting writer between nodes, while nodes and
+//! agents are killed and disks fill up. After each move, every database passes its own check and has each
+//! commit that it ever confirmed.
 //!
-//! CI runs a few faults. `SKEP_MOVE_FAULTS=all` runs each victim at each step. Other values select the cases whose names contain one
-//! of the comma-separated words, such as `source-agent,at-sending`.
+//! CI runs a few faults. `SKEP_MOVE_FAULTS=all` runs each victim at each step. Other values select the cases
+//! whose names contain one of the comma-separated words, such as `source-agent,at-sending`.
 
 mod backups;
 pub mod disk_full;

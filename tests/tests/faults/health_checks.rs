@@ -1,4 +1,5 @@
-//! Checks what must hold once all faults have ended: the managers agree, everything runs, and nothing is left over.
+//! Checks what must hold once all faults have ended: the managers agree, everything runs, and nothing is left
+//! over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -143,8 +144,8 @@ fn check_tasks<'a>(services: &[Value], tasks: &'a [Value], nodes: usize) -> Resu
     Ok(running)
 }
 
-/// Asks the Engine itself. Exactly the `running` tasks must have a running container, and each other container must belong to one of
-/// `tasks`. Returns the id of the published service's container.
+/// Asks the Engine itself. Exactly the `running` tasks must have a running container, and each other
+/// container must belong to one of `tasks`. Returns the id of the published service's container.
 fn check_containers<'a>(
     node: &Node,
     running: impl Iterator<Item = &'a Value>,
@@ -249,7 +250,8 @@ fn check_agreement(first: &[Vec<Value>; 5], manager: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The published port answers on all addresses. On each node, a container finds another service by its name, and reaches it.
+/// The published port answers on all addresses. On each node, a container finds another service by its name,
+/// and reaches it.
 fn check_network(cluster: &Cluster, healthy: &Healthy) -> Result<()> {
     let addresses = cluster.nodes.iter().map(|node| node.address().to_string());
     for address in addresses.chain([FLOATING_IP.to_string()]) {

@@ -16,9 +16,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// A node is still recovering for about this long after its start. A repeated fault comes within this time.
 const RECOVERY_TIME: Duration = Duration::from_secs(2);
 
-/// `nodes` are ordered by their positions. `hold` is called while the fault is active, and returns when it should end.
+/// `nodes` are ordered by their positions. `hold` is called while the fault is active, and returns when it
+/// should end.
 ///
-/// Returns whether the fault had its effect. An error means that the node did not come back, or that `hold` failed.
+/// Returns whether the fault had its effect. An error means that the node did not come back, or that `hold`
+/// failed.
 pub fn inject(
     fault: &Fault,
     nodes: &[&Node],

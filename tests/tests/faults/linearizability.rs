@@ -1,8 +1,10 @@
-//! Checks that the history of one register is linearizable: each operation seems to happen at one moment between its call and its response.
+//! Checks that the history of one register is linearizable: each operation seems to happen at one moment
+//! between its call and its response.
 //!
-//! In general that needs a search (Wing and Gong). Here it does not, because each write has a new value and names the value that it
-//! replaces. The writes that took effect therefore form one chain, and each read has its place in that chain. What remains is to compare
-//! that order with real time. This takes O(n log n) however many outcomes are unknown, and names the operations that contradict each other.
+//! In general that needs a search (Wing and Gong). Here it does not, because each write has a new value and
+//! names the value that it replaces. The writes that took effect therefore form one chain, and each read has
+//! its place in that chain. What remains is to compare that order with real time. This takes O(n log n)
+//! however many outcomes are unknown, and names the operations that contradict each other.
 
 #[cfg(test)]
 mod tests;
@@ -123,7 +125,8 @@ fn chain(
         chain.insert(to, chain.len());
         last = to;
     }
-    // A write that nobody has read may be the reason for a conflict at the end of the chain. The earliest such write fits best.
+    // A write that nobody has read may be the reason for a conflict at the end of the chain. The earliest
+    // such write fits best.
     let unknown = history.iter().filter_map(|operation| match operation.event {
         Event::Swap { from, to, outcome } if from == last && outcome == Outcome::Unknown => {
             Some((operation.began, to))
@@ -136,7 +139,8 @@ fn chain(
     Ok(chain)
 }
 
-/// Where an operation can be in the order of all operations. The n-th write has rank 2n, and reads of its value have rank 2n + 1.
+/// Where an operation can be in the order of all operations. The n-th write has rank 2n, and reads of its
+/// value have rank 2n + 1.
 struct Ranked<'a> {
     operation: &'a Operation,
     lowest: usize,

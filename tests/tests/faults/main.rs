@@ -1,6 +1,9 @@
-//! Searches for faults on real clusters: `cargo xtask test faults [--seed N] [--minutes M]`. `docs/contributing/testing.md` says what is checked.
+//! Searches for faults on real clusters: `cargo xtask test faults [--seed N] [--minutes
+//! M]`. `docs/contributing/testing.md` says what is checked.
 //!
-//! `schedule.rs` turns a seed into waves of faults, and `run.rs` plays them with `inject.rs`. Meanwhile, `registers.rs`, `services.rs` and `traffic.rs` are the clients. `linearizability.rs` and `health_checks.rs` check the result, and `planted.rs` tests these checks.
+//! `schedule.rs` turns a seed into waves of faults, and `run.rs` plays them with `inject.rs`. Meanwhile,
+//! `registers.rs`, `services.rs` and `traffic.rs` are the clients. `linearizability.rs` and
+//! `health_checks.rs` check the result, and `planted.rs` tests these checks.
 
 mod counters;
 mod health_checks;
@@ -23,7 +26,8 @@ use schedule::Schedule;
 
 /// The longest that an election or the healing of the cluster may take, on a machine with far too much load.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
-/// A void run is repeated, up to this many runs of one seed in all. So a harness that injects nothing cannot pass.
+/// A void run is repeated, up to this many runs of one seed in all. So a harness that injects nothing cannot
+/// pass.
 const MAX_ATTEMPTS: usize = 3;
 
 #[test]

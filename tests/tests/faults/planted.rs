@@ -1,4 +1,5 @@
-//! Shows that the search can find faults. Each planted fault happens on a real cluster, and the checks do not know about it.
+//! Shows that the search can find faults. Each planted fault happens on a real cluster, and the checks do not
+//! know about it.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

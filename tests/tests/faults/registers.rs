@@ -1,5 +1,5 @@
-//! Clients that read and write registers through all managers, and record their history. A register is a label of a config. An update
-//! with `?version=` is a compare-and-set.
+//! Clients that read and write registers through all managers, and record their history. A register is a
+//! label of a config. An update with `?version=` is a compare-and-set.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -16,14 +16,15 @@ use skep_tests::{Node, http};
 use crate::linearizability::{self, Event, INITIAL, Operation, Outcome, Value};
 
 const REGISTERS: usize = 3;
-/// Each manager has one client for each of these deadlines. The first client gives up early, which cancels its request in the agent.
-/// The second waits longer than the agent does, and so gets the agent's own errors.
+/// Each manager has one client for each of these deadlines. The first client gives up early, which cancels
+/// its request in the agent. The second waits longer than the agent does, and so gets the agent's own errors.
 pub const CLIENT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
 const REQUEST_INTERVAL: Duration = Duration::from_millis(150);
 
 struct Register {
     name: String,
-    /// The value and version that were read last, by any client. So clients also try to write where no read succeeds.
+    /// The value and version that were read last, by any client. So clients also try to write where no read
+    /// succeeds.
     seen: Mutex<(Value, u64)>,
     history: Mutex<Vec<Operation>>,
 }
@@ -133,8 +134,8 @@ impl Registers {
         });
     }
 
-    /// The numbers of the managers that have committed a write that began after `since`. A conflict counts, because it is found only
-    /// after the commit. On a slow machine, most writes are conflicts.
+    /// The numbers of the managers that have committed a write that began after `since`. A conflict counts,
+    /// because it is found only after the commit. On a slow machine, most writes are conflicts.
     pub fn writers_since(&self, since: Duration) -> Vec<usize> {
         let written = self.written.lock();
         let recent = written.iter().filter(|(_, began)| **began > since);

@@ -1,5 +1,5 @@
-//! Runs the waves of one seed on a new cluster. Each wave starts the clients, injects its faults, waits until the cluster has healed, and
-//! checks what the clients saw.
+//! Runs the waves of one seed on a new cluster. Each wave starts the clients, injects its faults, waits until
+//! the cluster has healed, and checks what the clients saw.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{ScopedJoinHandle, scope, sleep};
@@ -51,7 +51,8 @@ impl Run {
             .build()?;
         println!("{}", cluster.summary());
         println!("  logs in {}", cluster.logs().display());
-        // Docker does not sync its images. On a real host, they would have been written long before a power cut.
+        // Docker does not sync its images. On a real host, they would have been written long before a power
+        // cut.
         cluster.nodes.iter().try_for_each(Node::sync_disk)?;
         swarm::form_with_managers(&cluster, managers)?;
         // Faults should also meet snapshots.

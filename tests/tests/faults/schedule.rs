@@ -1,4 +1,5 @@
-//! Makes the schedule of a seed: the size of the cluster, and waves of overlapping faults. `inject.rs` carries the faults out.
+//! Makes the schedule of a seed: the size of the cluster, and waves of overlapping faults. `inject.rs`
+//! carries the faults out.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,7 +13,8 @@ const SPREAD_MS: usize = 6000;
 const HOUR_S: i64 = 3600;
 const YEAR_S: i64 = 366 * 24 * HOUR_S;
 
-/// A node by its role at the start of a wave. Position 0 is the leader, the other managers follow, and the workers come last.
+/// A node by its role at the start of a wave. Position 0 is the leader, the other managers follow, and the
+/// workers come last.
 pub type Position = usize;
 
 pub struct Schedule {

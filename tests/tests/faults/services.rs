@@ -1,4 +1,5 @@
-//! Creates the services of a run. During the faults, a client creates, updates and removes services, so that tasks start and stop.
+//! Creates the services of a run. During the faults, a client creates, updates and removes services, so that
+//! tasks start and stop.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,7 +64,8 @@ impl Services {
         Ok(services)
     }
 
-    /// A test server with an overlay network and a secret. Nodes keep no secrets on disk, so they must fetch them after a power cut.
+    /// A test server with an overlay network and a secret. Nodes keep no secrets on disk, so they must fetch
+    /// them after a power cut.
     fn spec(&self, name: &str, mode: Value) -> Value {
         let file = json!({"Name": "key", "UID": "0", "GID": "0", "Mode": 0o444});
         let secret = json!({"SecretID": self.secret_id, "SecretName": "key", "File": file});

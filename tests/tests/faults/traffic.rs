@@ -1,4 +1,5 @@
-//! Runs connections through the published port of every node, and checks that those survive which no fault should touch.
+//! Runs connections through the published port of every node, and checks that those survive which no fault
+//! should touch.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,8 +18,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Longer than any wave.
 const SESSION_DURATION: Duration = Duration::from_secs(1800);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node is down 15 s after its last heartbeat, and its tasks are then replaced. Heartbeats are 5 s apart, and a new agent needs time to
-/// send its first one.
+/// A node is down 15 s after its last heartbeat, and its tasks are then replaced. Heartbeats are 5 s apart,
+/// and a new agent needs time to send its first one.
 const HARMLESS_SILENCE: Duration = Duration::from_secs(7);
 
 /// The nodes, by number, on which connections may break.
@@ -31,7 +32,8 @@ pub struct AffectedNodes {
 }
 
 impl AffectedNodes {
-    /// Adds a fault of `node` that really lasted for `took`. Faults of the Engine, the disk and the clock must break no connection.
+    /// Adds a fault of `node` that really lasted for `took`. Faults of the Engine, the disk and the clock
+    /// must break no connection.
     pub fn add(&mut self, kind: Kind, node: usize, took: Duration) {
         if kind.drops_packets() || kind.silences_agent() && took > HARMLESS_SILENCE {
             self.entries.insert(node);

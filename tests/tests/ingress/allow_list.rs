@@ -1,5 +1,6 @@
-//! Tests how the label `skep.ingress.allow` and the swarm's default (`skep ingress allow`) restrict access to published ports. Clients
-//! connect from two outside addresses, from one node's VPN, and from the nodes themselves. `tricks.py` sends unusual packets.
+//! Tests how the label `skep.ingress.allow` and the swarm's default (`skep ingress allow`) restrict access to
+//! published ports. Clients connect from two outside addresses, from one node's VPN, and from the nodes
+//! themselves. `tricks.py` sends unusual packets.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;
@@ -112,7 +113,8 @@ fn only_clients_that_are_allowed_connect(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["fenced"])
 }
 
-/// `addresses` has the arguments of `tricks.py` for an allowed and for a blocked client. `ways` lists the tricks that reach the port.
+/// `addresses` has the arguments of `tricks.py` for an allowed and for a blocked client. `ways` lists the
+/// tricks that reach the port.
 fn no_trick_is_a_way_around(
     fixture: &Fixture,
     port: u16,

@@ -1,6 +1,6 @@
-//! Tests DNS zones (`skep dns zone`) with `dig` from outside the swarm. Every node and floating IP must answer over UDP, TCP and
-//! TLS. Names must follow changes to services, and a dnsmasq must be able to forward the zone. A flood of queries must not disturb the
-//! containers' own resolver.
+//! Tests DNS zones (`skep dns zone`) with `dig` from outside the swarm. Every node and floating IP must
+//! answer over UDP, TCP and TLS. Names must follow changes to services, and a dnsmasq must be able to forward
+//! the zone. A flood of queries must not disturb the containers' own resolver.
 
 use std::fs;
 use std::process::Stdio;

@@ -1,5 +1,5 @@
-//! Kills the node that holds a floating IP, and tests that the address answers again. In some cases the leader dies too, or the
-//! service has just been scaled. Only connections to tasks on dead nodes may end.
+//! Kills the node that holds a floating IP, and tests that the address answers again. In some cases the
+//! leader dies too, or the service has just been scaled. Only connections to tasks on dead nodes may end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

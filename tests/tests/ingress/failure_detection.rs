@@ -1,4 +1,5 @@
-//! Tests how soon a dead or cut-off node is removed from DNS, virtual IPs and published ports. A slow or paused node must stay in use.
+//! Tests how soon a dead or cut-off node is removed from DNS, virtual IPs and published ports. A slow or
+//! paused node must stay in use.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,5 +1,6 @@
-//! Builds the swarm that the ingress tests share, and repairs it after a failed test. Has helpers to move addresses and create
-//! services. Also tests that a node takes each new address, and that invalid addresses are refused.
+//! Builds the swarm that the ingress tests share, and repairs it after a failed test. Has helpers to move
+//! addresses and create services. Also tests that a node takes each new address, and that invalid addresses
+//! are refused.
 
 use std::time::Duration;
 
@@ -190,7 +191,8 @@ impl Fixture {
         self.wait_until_healthy()
     }
 
-    /// Resets the swarm after a failed test: reconnects and starts all nodes, and removes everything except the shared address and service.
+    /// Resets the swarm after a failed test: reconnects and starts all nodes, and removes everything except
+    /// the shared address and service.
     pub fn reset(&self) -> Result<()> {
         for node in self.cluster.live_nodes() {
             node.heal()?;
@@ -299,7 +301,8 @@ fn an_address_is_held_and_answers(stage: &Fixture) -> Result<()> {
     })?;
     stage.create("web", 6, PORT, &["--detach=false", "--update-monitor=5s"])?;
     stage.wait_for_response(ADDRESS, PORT)?;
-    // No other node has the address, and it responds to ping. In a new swarm, the preferred node takes the address after it has responded for five seconds, which may be now.
+    // No other node has the address, and it responds to ping. In a new swarm, the preferred node takes the
+    // address after it has responded for five seconds, which may be now.
     let before = stage.active_node(node, ADDRESS)?.number();
     let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(1))?;
     let ping = ["busybox", "ping", "-c", "2", "-W", "1", ADDRESS];

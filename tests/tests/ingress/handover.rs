@@ -1,5 +1,5 @@
-//! Tests that a planned move of a floating IP loses no packet or connection. The tests cause the move by running
-//! `skep ingress move`, stopping the holder's agent, or draining the holder.
+//! Tests that a planned move of a floating IP loses no packet or connection. The tests cause the move by
+//! running `skep ingress move`, stopping the holder's agent, or draining the holder.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ pub const TESTS: &[Test<Fixture>] = &[
     ),
 ];
 
-/// Every request must get a response while `change` takes the address from its active node. Returns the new active node.
+/// Every request must get a response while `change` takes the address from its active node. Returns the new
+/// active node.
 fn assert_lossless<'a>(
     stage: &'a Fixture,
     from: &Node,

@@ -1,4 +1,5 @@
-//! Tests that a node gives up its floating IP when the node is cut off or its agent is frozen. Two nodes must never respond for the address at once. `failover.rs` tests what happens when the node is killed.
+//! Tests that a node gives up its floating IP when the node is cut off or its agent is frozen. Two nodes must
+//! never respond for the address at once. `failover.rs` tests what happens when the node is killed.
 
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ pub const TESTS: &[Test<Fixture>] = &[
     ),
 ];
 
-/// The limit for the last ARP reply of a node that should have stopped. It is far above the expected time of one lease.
+/// The limit for the last ARP reply of a node that should have stopped. It is far above the expected time of
+/// one lease.
 const MAX_RELEASE_MS: u128 = 3_000;
 
 pub fn last_of(heard: &[ArpClaim], node: &Node) -> Option<u128> {
@@ -43,7 +45,8 @@ fn first_other(heard: &[ArpClaim], node: &Node, since: u128) -> Option<u128> {
     others.map(|claim| claim.unix_ms).min()
 }
 
-/// The node's probes are lost in both directions, but ARP still reaches it, so any ARP reply from it would be seen.
+/// The node's probes are lost in both directions, but ARP still reaches it, so any ARP reply from it would be
+/// seen.
 fn a_holder_that_hears_nobody_gives_up_by_itself(stage: &Fixture) -> Result<()> {
     let holder = stage.node(4);
     stage.move_address(ADDRESS, holder)?;

@@ -1,8 +1,8 @@
-//! Tests floating IPs on swarms of five, two and seven nodes, mainly when nodes die. This file sets the order of the tests, and each
-//! topic has its own file.
+//! Tests floating IPs on swarms of five, two and seven nodes, mainly when nodes die. This file sets the order
+//! of the tests, and each topic has its own file.
 //!
-//! The tests share their swarm, so each test must leave all nodes running. The tests print timings, but fail only if a guarantee is
-//! broken.
+//! The tests share their swarm, so each test must leave all nodes running. The tests print timings, but fail
+//! only if a guarantee is broken.
 
 mod allow_list;
 mod dns_zones;

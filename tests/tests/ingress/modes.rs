@@ -1,5 +1,5 @@
-//! Tests the labels `skep.ingress.mode` (mesh, local, dsr) and `skep.ingress.address`, and ports in host mode. Also checks the errors
-//! for invalid values, and for networks on which dsr does not work.
+//! Tests the labels `skep.ingress.mode` (mesh, local, dsr) and `skep.ingress.address`, and ports in host
+//! mode. Also checks the errors for invalid values, and for networks on which dsr does not work.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -98,7 +98,8 @@ fn two_addresses_have_the_same_port_each_for_itself(fixture: &Fixture) -> Result
         all.extend(seen);
     }
     ensure!(all.len() == 4, "{all:?}");
-    // The port is neither on the shared floating IP nor on a node's own address, and the shared port is not on the dedicated address.
+    // The port is neither on the shared floating IP nor on a node's own address, and the shared port is not
+    // on the dedicated address.
     let own = fixture.node(1).address().to_string();
     for url in [
         format!("http://{ADDRESS}:8086/"),

@@ -1,5 +1,5 @@
-//! Tests a swarm whose managers have lost their quorum. Services, DNS names and published ports must keep working. A dead container
-//! must stop getting traffic, and a floating IP must still be able to move.
+//! Tests a swarm whose managers have lost their quorum. Services, DNS names and published ports must keep
+//! working. A dead container must stop getting traffic, and a floating IP must still be able to move.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -98,7 +98,8 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Fixture) -> Result<()> 
     stage.remove(&["lasting"])
 }
 
-/// Checks the ports through every live node and through the floating IP, and the names and the VIP from inside.
+/// Checks the ports through every live node and through the floating IP, and the names and the VIP from
+/// inside.
 fn all_answers(fixture: &Fixture, from: &swarm::TaskContainer) -> Result<()> {
     let nodes = fixture
         .cluster
@@ -117,7 +118,8 @@ fn all_answers(fixture: &Fixture, from: &swarm::TaskContainer) -> Result<()> {
     Ok(())
 }
 
-/// The container must also leave the tables of other nodes, although only its own node can tell them. That node starts no replacement.
+/// The container must also leave the tables of other nodes, although only its own node can tell them. That
+/// node starts no replacement.
 fn a_dead_container_leaves_the_tables(stage: &Fixture, victim: &swarm::TaskContainer) -> Result<()> {
     let tasks = swarm::containers(&stage.cluster, "lasting")?;
     let peer = tasks

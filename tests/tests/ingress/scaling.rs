@@ -1,6 +1,8 @@
-//! Tests on seven nodes that no connection ends when a service grows from 1 to 20 replicas, and the holder of its address then dies.
+//! Tests on seven nodes that no connection ends when a service grows from 1 to 20 replicas, and the holder of
+//! its address then dies.
 //!
-//! More than a minute must pass between the two steps. So each step is a test, and other tests with little load run between them.
+//! More than a minute must pass between the two steps. So each step is a test, and other tests with little
+//! load run between them.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +28,8 @@ pub const END: &[Test<()>] = &[("scaled_flows_survive_the_death_of_the_holder", 
 
 static SCALED: Mutex<Option<Scaled>> = Mutex::new(None);
 
-/// Longer than nodes search a row's history after a change. Afterwards, only announced routes lead to the old tasks.
+/// Longer than nodes search a row's history after a change. Afterwards, only announced routes lead to the old
+/// tasks.
 const SETTLE_TIME: Duration = Duration::from_secs(65);
 
 const KINDS: [(SessionKind, usize, u64); 3] = [

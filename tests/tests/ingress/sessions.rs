@@ -1,5 +1,5 @@
-//! Opens many connections through a floating IP, and checks their results. Decides which connections must survive, which must end
-//! with a reset, and how long a connection may pause.
+//! Opens many connections through a floating IP, and checks their results. Decides which connections must
+//! survive, which must end with a reset, and how long a connection may pause.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,8 @@ const MAX_RESET_DELAY_MS: u128 = 10_000;
 pub struct SessionGroup(Vec<Sessions>);
 
 impl SessionGroup {
-    /// `kinds` has the number of sessions of each kind, and their delay between a response and the next request.
+    /// `kinds` has the number of sessions of each kind, and their delay between a response and the next
+    /// request.
     pub fn start(fixture: &Fixture, target: &str, kinds: &[(SessionKind, usize, u64)]) -> Result<Self> {
         let start = |(kind, count, interval_ms): &(SessionKind, usize, u64)| {
             let interval = Duration::from_millis(*interval_ms);
@@ -61,7 +62,8 @@ pub fn hosts_on(tasks: &[TaskContainer], nodes: &[usize]) -> BTreeSet<String> {
     on.map(|task| task.hostname().to_string()).collect()
 }
 
-/// Every session whose task is alive must have survived. Those whose task was on a killed node must have ended with a reset.
+/// Every session whose task is alive must have survived. Those whose task was on a killed node must have
+/// ended with a reset.
 pub fn check_sessions(sessions: &[Session], killed_ms: u128, dead: &BTreeSet<String>) -> Result<()> {
     for kind in [
         SessionKind::Echo,

@@ -1,5 +1,6 @@
-//! Tests floating IPs in a swarm of two nodes, where neither node has a majority alone. Checks which node holds the address when
-//! one node dies or loses its default gateway, or when the nodes cannot reach each other.
+//! Tests floating IPs in a swarm of two nodes, where neither node has a majority alone. Checks which node
+//! holds the address when one node dies or loses its default gateway, or when the nodes cannot reach each
+//! other.
 
 use std::time::Duration;
 

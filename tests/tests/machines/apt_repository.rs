@@ -1,6 +1,8 @@
-//! Installs Skep from a signed apt repository, with the commands in docs/guides/install.md. apt must refuse a changed package.
+//! Installs Skep from a signed apt repository, with the commands in docs/guides/install.md. apt must refuse a
+//! changed package.
 //!
-//! `SKEP_REPOSITORY` names the folder. `cargo xtask test machines` makes one, and the folder `repository/` of a release works, too.
+//! `SKEP_REPOSITORY` names the folder. `cargo xtask test machines` makes one, and the folder `repository/` of
+//! a release works, too.
 
 use std::process::Command;
 

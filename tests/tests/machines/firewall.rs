@@ -1,5 +1,6 @@
-//! Tests a host with firewalld. The installation must say which ports firewalld closes, and which command opens them. Containers on
-//! overlay networks must reach the outside and their DNS, even after firewalld reloads or restarts.
+//! Tests a host with firewalld. The installation must say which ports firewalld closes, and which command
+//! opens them. Containers on overlay networks must reach the outside and their DNS, even after firewalld
+//! reloads or restarts.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -44,7 +45,8 @@ pub fn the_doctor_opens_the_ports_that_firewalld_closes(fixture: &Fixture) -> Re
     Ok(())
 }
 
-/// Checks that the installation says that docker commands do not reach Skep, and names the file to change. Also checks that the change works.
+/// Checks that the installation says that docker commands do not reach Skep, and names the file to change.
+/// Also checks that the change works.
 fn expect_way_to_the_socket(machine: &Machine, said: &str) -> Result<()> {
     let remedy = format!(
         "write -H fd:// in place of -H unix:///var/run/docker.sock in {OPTIONS}, then run: skep docker-socket take"

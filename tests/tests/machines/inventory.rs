@@ -1,12 +1,13 @@
-//! Lists a machine's files, interfaces, firewall rules, mounts, units and kernel settings. Comparing two such lists shows what a
-//! package left behind.
+//! Lists a machine's files, interfaces, firewall rules, mounts, units and kernel settings. Comparing two such
+//! lists shows what a package left behind.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use skep_tests::Machine;
 
-/// Prints one item per line. Leaves out what changes by itself: logs, caches, and the data of dpkg and Docker.
+/// Prints one item per line. Leaves out what changes by itself: logs, caches, and the data of dpkg and
+/// Docker.
 const SCRIPT: &str = r#"
 find / -xdev \( -path /proc -o -path /sys -o -path /run -o -path /tmp -o -path /root -o -path /var/tmp -o -path /var/log \
   -o -path /var/cache -o -path /var/lib/apt -o -path /var/lib/dpkg -o -path /var/lib/docker -o -path /var/lib/containerd \

@@ -1,6 +1,13 @@
-//! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow the manuals and run in order. First, a host moves from Docker Swarm to Skep (`migrate_by_hand.rs`). Then a swarm goes through restarts, upgrades and power cuts (`operations.rs`). Finally, Skep is removed (`migrate_by_hand.rs` again). `skep migrate run` is tested at the same time, on a fourth machine (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). If the kernel has IPVS, two machines then migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
+//! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow the manuals and
+//! run in order. First, a host moves from Docker Swarm to Skep (`migrate_by_hand.rs`). Then a swarm goes
+//! through restarts, upgrades and power cuts (`operations.rs`). Finally, Skep is removed
+//! (`migrate_by_hand.rs` again). `skep migrate run` is tested at the same time, on a fourth machine
+//! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). If the kernel has IPVS, two
+//! machines then migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
 //!
-//! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`). Once a release exists, `SKEP_PACKAGE_RELEASED` names its package, and `release_upgrade.rs` runs last.
+//! `cargo xtask test machines` builds two packages. One is this version. The other is the same program
+//! labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`). Once a
+//! release exists, `SKEP_PACKAGE_RELEASED` names its package, and `release_upgrade.rs` runs last.
 
 mod apt_repository;
 mod firewall;
@@ -27,7 +34,8 @@ use inventory::Inventory;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The script with which `vagrant up` provisions its machines.
 const PROVISION: &str = include_str!("../../../vagrant/provision.sh");
-/// Deletes all that no running container uses, except containers with the label `plain`. Works in the middle of a migration.
+/// Deletes all that no running container uses, except containers with the label `plain`. Works in the middle
+/// of a migration.
 const PRUNE: &str = "[ ! -e /etc/systemd/system/docker.socket.d/skep.conf ] || export DOCKER_HOST=unix:///run/docker-engine/docker.sock
 docker container prune --force --filter label!=plain; docker volume prune --force; docker image prune --all --force";
 /// The memory of the third machine.

@@ -1,5 +1,6 @@
-//! Tests moving from Docker Swarm to Skep and back, with the commands in docs/guides/migrate-manually.md. Nothing may change before the user asks
-//! for it. Secrets, configs and volume data must survive. Purging the package must leave nothing behind.
+//! Tests moving from Docker Swarm to Skep and back, with the commands in docs/guides/migrate-manually.md.
+//! Nothing may change before the user asks for it. Secrets, configs and volume data must survive. Purging the
+//! package must leave nothing behind.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;

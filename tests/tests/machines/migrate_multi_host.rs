@@ -1,7 +1,9 @@
-//! Tests `skep migrate run`, `status` and `undo` on a Docker swarm of three machines (`migrate_multi_host/swarm.rs`): the host-by-host migration under constant requests, the undo, and power cuts in the middle of steps.
+//! Tests `skep migrate run`, `status` and `undo` on a Docker swarm of three machines
+//! (`migrate_multi_host/swarm.rs`): the host-by-host migration under constant requests, the undo, and power
+//! cuts in the middle of steps.
 //!
-//! With `SKEP_POWER_CUTS=all`, long tests follow: the power is cut in every action of every step, and the way back is taken from every
-//! step. With any value, the tests show what `skep migrate` prints.
+//! With `SKEP_POWER_CUTS=all`, long tests follow: the power is cut in every action of every step, and the way
+//! back is taken from every step. With any value, the tests show what `skep migrate` prints.
 
 mod swarm;
 
@@ -53,7 +55,8 @@ pub fn tests() -> Vec<Test<Swarm>> {
     }
 }
 
-/// Single connections are lost while Docker drains a host: 2 of 30,000 on an overloaded machine. A port that is not forwarded loses five requests in each second of its host's step, which takes many seconds.
+/// Single connections are lost while Docker drains a host: 2 of 30,000 on an overloaded machine. A port that
+/// is not forwarded loses five requests in each second of its host's step, which takes many seconds.
 const MAX_LOST_REQUESTS: usize = 10;
 const RUN: &str = "run --yes";
 const UNDO: &str = "undo --yes";
@@ -62,7 +65,8 @@ const SAVED_CERTIFICATE: &str =
     "openssl x509 -noout -subject -in /var/lib/docker/swarm.before-skep/certificates/swarm-node.crt";
 const CREATE: &str = "docker service create --detach --no-resolve-image --replicas 0";
 
-/// When the command has printed these texts, one after the other, the machine with this number loses its power.
+/// When the command has printed these texts, one after the other, the machine with this number loses its
+/// power.
 type Cut = (&'static [&'static str], usize);
 
 /// Each step of the move, cut in each of its actions.
@@ -158,7 +162,8 @@ fn back_with_changes(swarm: &Swarm) -> Result<()> {
     Ok(())
 }
 
-/// A new service in Docker Swarm comes along. A service that has moved and is deployed there again is named, and stops the move.
+/// A new service in Docker Swarm comes along. A service that has moved and is deployed there again is named,
+/// and stops the move.
 fn deploy_meanwhile(swarm: &Swarm) -> Result<()> {
     let first = swarm.first();
     first.sh(&format!(
@@ -192,7 +197,8 @@ fn deploy_meanwhile(swarm: &Swarm) -> Result<()> {
     first.sh("docker service rm shop_db").map(drop)
 }
 
-/// Asks every host for both ports in host mode five times a second while `work` runs. Returns each reply with its URL.
+/// Asks every host for both ports in host mode five times a second while `work` runs. Returns each reply with
+/// its URL.
 fn with_requests<T>(swarm: &Swarm, work: impl FnOnce() -> Result<T>) -> Result<(T, Vec<(String, Reply)>)> {
     let is_done = AtomicBool::new(false);
     let ask = |url: String| -> Result<Vec<(String, Reply)>> {
@@ -272,7 +278,8 @@ fn with_autolock(swarm: &Swarm) -> Result<()> {
     Ok(())
 }
 
-/// The second manager loses its power between the two steps of its demotion (`agent/migrate/src/engine/multi_host/roles.rs`).
+/// The second manager loses its power between the two steps of its demotion
+/// (`agent/migrate/src/engine/multi_host/roles.rs`).
 fn with_lost_majority(swarm: &Swarm) -> Result<()> {
     let first = swarm.first();
     let second = swarm.machines.machine(2);
@@ -297,7 +304,8 @@ fn with_lost_majority(swarm: &Swarm) -> Result<()> {
     undo(swarm)
 }
 
-/// Runs `skep migrate` on the first machine, and returns what it printed. After a power cut, the machine is started again.
+/// Runs `skep migrate` on the first machine, and returns what it printed. After a power cut, the machine is
+/// started again.
 fn migrate(swarm: &Swarm, arguments: &str, cut: Option<Cut>) -> Result<String> {
     let script = format!("exec timeout 900 skep migrate {arguments} 2>&1");
     let mut command = swarm.first().command(&["sh", "-c", &script])?;

@@ -1,7 +1,8 @@
-//! Tests a move of two machines under requests to a port in Docker's routing mesh. The test first measures how many requests a drain of
-//! the worker loses in Docker Swarm alone. The move must not lose more.
+//! Tests a move of two machines under requests to a port in Docker's routing mesh. The test first measures
+//! how many requests a drain of the worker loses in Docker Swarm alone. The move must not lose more.
 //!
-//! Docker's routing mesh needs IPVS in the kernel. `cargo xtask vm --target machines` runs this test on a kernel that has IPVS.
+//! Docker's routing mesh needs IPVS in the kernel. `cargo xtask vm --target machines` runs this test on a
+//! kernel that has IPVS.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -24,7 +25,8 @@ const TESTS: &[Test<Machines>] = &[("a_move_loses_no_more_than_a_drain_in_docker
 })];
 
 const PORT: u16 = 8080;
-/// Runs a command in the machine's cgroup, which has Skep's socket programs. The harness's commands are outside of that cgroup.
+/// Runs a command in the machine's cgroup, which has Skep's socket programs. The harness's commands are
+/// outside of that cgroup.
 const INSIDE: &str = "systemd-run --quiet --wait --pipe";
 /// The time between two requests to one host.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -33,8 +35,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const SLOW_MS: f64 = 1000.0;
 /// Requests go on for this time after each change, so that late effects count.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// Two equal drains do not lose the same number of requests, because a request can be under way when its task stops. So the move may
-/// lose one more request for each host. A host that does not answer for one second loses four.
+/// Two equal drains do not lose the same number of requests, because a request can be under way when its task
+/// stops. So the move may lose one more request for each host. A host that does not answer for one second
+/// loses four.
 const LOSS_TOLERANCE: usize = 2;
 
 /// How a request reached its task. The client address that the task saw distinguishes the paths.
@@ -185,7 +188,8 @@ fn measure(machines: &Machines, title: &str, work: impl FnOnce() -> Result<()>) 
     result.map(|()| requests)
 }
 
-/// Sends requests at a constant rate, even while earlier requests hang. Returns them in the order in which they were sent.
+/// Sends requests at a constant rate, even while earlier requests hang. Returns them in the order in which
+/// they were sent.
 fn send_requests(machines: &Machines, machine: &Machine, is_done: &AtomicBool) -> Result<Vec<Request>> {
     let client = &machines.client;
     let mut load = client.start_get(&url(machine), 1_000_000, INTERVAL, TIMEOUT)?;

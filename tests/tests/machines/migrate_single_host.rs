@@ -1,6 +1,7 @@
-//! Tests `skep migrate run`, `status` and `undo` on a machine that is a one-node Docker swarm: rules in `DOCKER-USER` block the move,
-//! leftovers of Docker's Swarm mode and a power cut in the middle do no harm, and the way back takes later changes along.
-//! Tasks stop gracefully, and pruning deletes nothing that they need.
+//! Tests `skep migrate run`, `status` and `undo` on a machine that is a one-node Docker swarm: rules in
+//! `DOCKER-USER` block the move, leftovers of Docker's Swarm mode and a power cut in the middle do no harm,
+//! and the way back takes later changes along. Tasks stop gracefully, and pruning deletes nothing that they
+//! need.
 //! This machine installs Skep from an apt repository (`apt_repository.rs`).
 
 use anyhow::{Context, Result, ensure};
@@ -15,8 +16,8 @@ pub const TESTS: &[Test<Machines>] = &[(
     one_host_moves_in_place_and_back,
 )];
 
-/// Only dockerd's command line names its data root. `slow` needs 11 s for its first stop, and has an anonymous volume. `cleaner` prunes
-/// at each start.
+/// Only dockerd's command line names its data root. `slow` needs 11 s for its first stop, and has an
+/// anonymous volume. `cleaner` prunes at each start.
 const OLD_SWARM: &str = r#"echo 'DOCKER_OPTS="--data-root /var/lib/docker/root"' >>/etc/default/docker
 systemctl restart docker; docker load --quiet --input /root/images.tar
 printf 'FROM busybox\nENV BUILT=here' | docker build --quiet --tag built -
@@ -216,7 +217,8 @@ fn cut_power_in_the_middle(machine: &Machine) -> Result<()> {
     machine.sh(PRUNE).map(drop)
 }
 
-/// The service answers with its secret. Docker's routing mesh is not asked, because it needs IPVS, which some kernels lack.
+/// The service answers with its secret. Docker's routing mesh is not asked, because it needs IPVS, which some
+/// kernels lack.
 fn answers(machines: &Machines, swarm: Swarm) -> Result<()> {
     let machine = machines.machine(1);
     let ports: &[u16] = match swarm {
@@ -226,7 +228,8 @@ fn answers(machines: &Machines, swarm: Swarm) -> Result<()> {
     for port in ports {
         let url = format!("http://{}:{port}/key", machine.address());
         let curl = ["curl", "-sSf", "--noproxy", "*", "--max-time", "2", &url];
-        // Published ports are open to the host's own processes only inside the machine's cgroup, which nsenter does not join.
+        // Published ports are open to the host's own processes only inside the machine's cgroup, which
+        // nsenter does not join.
         let as_unit = [&["systemd-run", "--quiet", "--wait", "--pipe"], &curl[..]].concat();
         until(&url, DEFAULT_TIMEOUT, || {
             let outside = machines.client.exec(&curl)?.ok().context("from outside")?;

@@ -1,5 +1,6 @@
-//! Tests a swarm of real machines, which is set up with three commands. Tasks and clients must not notice when Docker or Skep
-//! restarts, or when Skep is upgraded or downgraded. Machines must come back after a reboot and after a power cut.
+//! Tests a swarm of real machines, which is set up with three commands. Tasks and clients must not notice
+//! when Docker or Skep restarts, or when Skep is upgraded or downgraded. Machines must come back after a
+//! reboot and after a power cut.
 
 use std::time::{Duration, Instant};
 
@@ -242,7 +243,8 @@ fn machines_come_back_after_reboot_and_power_cut(stage: &Fixture) -> Result<()> 
     answers_everywhere(stage)
 }
 
-/// Private memory of the agent and of the kernel's maps that it holds. A debug build's program is larger, but that is not private.
+/// Private memory of the agent and of the kernel's maps that it holds. A debug build's program is larger, but
+/// that is not private.
 fn skep_is_small_on_a_small_machine(fixture: &Fixture) -> Result<()> {
     let machine = fixture.machine(3);
     let taken = machine.sh(

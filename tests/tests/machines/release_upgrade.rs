@@ -1,5 +1,6 @@
-//! Tests the upgrade from the real previous release, on three machines of its own. The old program makes the swarm, so the new program
-//! must read the old state, take over the old eBPF maps, and work beside old managers.
+//! Tests the upgrade from the real previous release, on three machines of its own. The old program makes the
+//! swarm, so the new program must read the old state, take over the old eBPF maps, and work beside old
+//! managers.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Tests that traffic on an encrypted network cannot be read on the wire, even while keys are replaced or the agent is killed. Also
-//! prints the speed of the encrypted network compared with a plain network.
+//! Tests that traffic on an encrypted network cannot be read on the wire, even while keys are replaced or the
+//! agent is killed. Also prints the speed of the encrypted network compared with a plain network.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -122,7 +122,8 @@ fn remove_containers(fixture: &Fixture, network: &str, containers: [&str; 2]) ->
     Ok(())
 }
 
-/// Streams through the tunnel and through the plain network in turn, and prints the speeds. The result is meaningful with the kernel's WireGuard on real hardware (`cargo xtask vm --kvm`).
+/// Streams through the tunnel and through the plain network in turn, and prints the speeds. The result is
+/// meaningful with the kernel's WireGuard on real hardware (`cargo xtask vm --kvm`).
 fn print_encryption_cost(fixture: &Fixture) -> Result<()> {
     let one = fixture.cluster.node(1);
     let two = fixture.cluster.node(2);

@@ -1,5 +1,5 @@
-//! The two nodes that these tests share. Each node runs dockerd and only the network part of Skep. This file defines their initial
-//! networks and addresses, and the commands that tests send to them.
+//! The two nodes that these tests share. Each node runs dockerd and only the network part of Skep. This file
+//! defines their initial networks and addresses, and the commands that tests send to them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
@@ -10,14 +10,16 @@ use skep_tests::{Cluster, Node, Output, newest_nft, until};
 
 use super::DEFAULT_TIMEOUT;
 
-/// Two nodes that run dockerd and only the agent's network part. Node 1 has the newest `nft`, and node 2 has this machine's.
+/// Two nodes that run dockerd and only the agent's network part. Node 1 has the newest `nft`, and node 2 has
+/// this machine's.
 pub struct Fixture {
     pub cluster: Cluster,
     alone: Mutex<NetworkProcess>,
     other: Mutex<NetworkProcess>,
 }
 
-/// The initial assignments of node 1. Addresses of attachments that only one node uses do no harm on the other.
+/// The initial assignments of node 1. Addresses of attachments that only one node uses do no harm on the
+/// other.
 const ITEMS: [&str; 9] = [
     "peer 1 192.168.50.1",
     "peer 2 192.168.50.2",
@@ -30,7 +32,8 @@ const ITEMS: [&str; 9] = [
     "attachment a4 ingress 10.255.0.11/16",
 ];
 
-/// Stale rules that node 1 finds when it starts. Newer versions of nft cannot name this chain, because `tunnel` is a keyword there.
+/// Stale rules that node 1 finds when it starts. Newer versions of nft cannot name this chain, because
+/// `tunnel` is a keyword there.
 const OLD_RULES: &str =
     "table inet skep { chain tunnel { type filter hook output priority raw; policy accept; }; }";
 
@@ -100,8 +103,8 @@ impl Fixture {
     }
 }
 
-/// Starts a container that serves on port 80. `name` must not be a hexadecimal number such as `c2`: Docker takes an unknown name for the
-/// prefix of an id, and would remove another container whose id begins with it.
+/// Starts a container that serves on port 80. `name` must not be a hexadecimal number such as `c2`: Docker
+/// takes an unknown name for the prefix of an id, and would remove another container whose id begins with it.
 pub fn start(node: &Node, network: &str, address: &str, name: &str, more: &[&str]) -> Result<String> {
     // Removes the container that a failed test may have left.
     node.docker(&["rm", "-f", name])?;

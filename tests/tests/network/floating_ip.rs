@@ -1,5 +1,5 @@
-//! Tests that only the holder of a floating IP configures it on an interface and answers ARP for it. Also tests that the ingress
-//! hook is called when the address moves.
+//! Tests that only the holder of a floating IP configures it on an interface and answers ARP for it. Also
+//! tests that the ingress hook is called when the address moves.
 
 use anyhow::{Result, ensure};
 use skep_tests::{Node, until};

@@ -16,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 pub fn a_full_flow_table_gets_room_and_is_told(fixture: &Fixture) -> Result<()> {
     ensure!(!fixture.request("problems")?.contains("flow-table"));
     let zeros = |count: usize| "0 ".repeat(count);
-    // The bytes of `FlowKey` and `FlowValue`: TCP to a published port, established, and last seen in the far future.
+    // The bytes of `FlowKey` and `FlowValue`: TCP to a published port, established, and last seen in the far
+    // future.
     let key = format!("0 0 0 0 6 2 {}%d %d %d 0", zeros(34));
     let value = format!("{}1 1 {}255 255 255 127 {}", zeros(36), zeros(6), zeros(8));
     let line =

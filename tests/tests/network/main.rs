@@ -1,5 +1,6 @@
-//! Tests a node's network with a real kernel and dockerd. Covers interfaces, routes, firewall rules, DNS, virtual IPs and published
-//! ports. Also checks which `docker run` and `network create` commands are refused, and that a leaving node cleans up.
+//! Tests a node's network with a real kernel and dockerd. Covers interfaces, routes, firewall rules, DNS,
+//! virtual IPs and published ports. Also checks which `docker run` and `network create` commands are refused,
+//! and that a leaving node cleans up.
 
 mod encrypted;
 mod fixture;
@@ -301,7 +302,8 @@ fn containers_reach_outside_and_names(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-/// After Docker is switched to nftables, iptables keeps its policy, but has no chain for other programs' rules.
+/// After Docker is switched to nftables, iptables keeps its policy, but has no chain for other programs'
+/// rules.
 fn a_firewall_without_dockers_chain_is_passed(fixture: &Fixture) -> Result<()> {
     fixture.run("app", "10.0.1.10", "first")?;
     let own = |chain: &str| {
@@ -445,7 +447,8 @@ fn endpoints_outlive_the_agent(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-/// On a busy host, Docker may unmount a container's namespace while the agent removes the DNS rules from it. An empty file stays.
+/// On a busy host, Docker may unmount a container's namespace while the agent removes the DNS rules from it.
+/// An empty file stays.
 fn a_container_that_has_ended_needs_no_names(_: &Fixture) -> Result<()> {
     let unmounted = tempfile::NamedTempFile::new()?;
     let released = skep_network::io::sandbox::remove_redirect(unmounted.path());

@@ -1,4 +1,5 @@
-//! Tests that containers get replies on outgoing connections, even if their source port is also a published port.
+//! Tests that containers get replies on outgoing connections, even if their source port is also a published
+//! port.
 
 use anyhow::{Result, ensure};
 use skep_tests::client::replies;

@@ -1,5 +1,5 @@
-//! Tests a service with 10,000 published ports. Also tests that containers cannot use the resolver's address to reach these ports or
-//! the node's own ports.
+//! Tests a service with 10,000 published ports. Also tests that containers cannot use the resolver's address
+//! to reach these ports or the node's own ports.
 
 use anyhow::{Result, ensure};
 use skep_tests::client::replies;

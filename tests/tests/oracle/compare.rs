@@ -1,4 +1,5 @@
-//! Lists the differences between the responses of Docker's Swarm and Skep. `normalize.rs` first normalizes ids, times and addresses, and `known_differences.rs` reads which differences are allowed.
+//! Lists the differences between the responses of Docker's Swarm and Skep. `normalize.rs` first normalizes
+//! ids, times and addresses, and `known_differences.rs` reads which differences are allowed.
 
 use std::collections::BTreeSet;
 use std::fmt;

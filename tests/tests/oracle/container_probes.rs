@@ -1,7 +1,7 @@
 //! Runs the steps of `scripts/inside.txt`, which compare what programs in containers see.
 //!
-//! The two clusters give out different addresses. So a step's output shows each address of a container as `<NAME@NETWORK>`, and a
-//! command may use the same form. A container's short id is shown as `<NAME@id>`.
+//! The two clusters give out different addresses. So a step's output shows each address of a container as
+//! `<NAME@NETWORK>`, and a command may use the same form. A container's short id is shown as `<NAME@id>`.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! Sends random API requests, many of them invalid, to Docker's Swarm and to Skep. Skep may answer 5xx only where Swarm does. It must
-//! not hang, cut a connection, or change anything when it rejects a request.
+//! Sends random API requests, many of them invalid, to Docker's Swarm and to Skep. Skep may answer 5xx only
+//! where Swarm does. It must not hang, cut a connection, or change anything when it rejects a request.
 //!
-//! The requests follow the API's schema (`schema.json`, the swarm paths of version 1.41). `generator.rs` generates requests that name
-//! existing objects, and schemathesis generates the rest.
+//! The requests follow the API's schema (`schema.json`, the swarm paths of version 1.41). `generator.rs`
+//! generates requests that name existing objects, and schemathesis generates the rest.
 //!
-//! Every run makes the same requests, so that a new failure comes from a change of the code. `SKEP_FUZZ_SEED` selects other requests,
-//! and `SKEP_FUZZ_SECONDS` lets `generator.rs` make more.
+//! Every run makes the same requests, so that a new failure comes from a change of the code. `SKEP_FUZZ_SEED`
+//! selects other requests, and `SKEP_FUZZ_SECONDS` lets `generator.rs` make more.
 
 mod generator;
 
@@ -26,7 +26,8 @@ use generator::RequestGenerator;
 
 const SEED: u32 = 1;
 const SECONDS: u64 = 30;
-/// The number of valid requests that schemathesis generates for each operation. It generates as many invalid ones.
+/// The number of valid requests that schemathesis generates for each operation. It generates as many invalid
+/// ones.
 const CASES_PER_OPERATION: u32 = 4;
 const GENERATION_TIMEOUT: Duration = Duration::from_secs(180);
 /// The run stops after this many failures.

@@ -1,4 +1,5 @@
-//! Sends raw HTTP requests to the API of Docker's Swarm or Skep. Also sets the timeout after which a request counts as hung.
+//! Sends raw HTTP requests to the API of Docker's Swarm or Skep. Also sets the timeout after which a request
+//! counts as hung.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -19,8 +20,8 @@ pub struct Reply {
     pub body: String,
 }
 
-/// Sends one request to the socket that `host` (`unix://PATH`) names. `path` is sent as it is. An answer that was lost because the
-/// connection was reset has the status [`RESET`].
+/// Sends one request to the socket that `host` (`unix://PATH`) names. `path` is sent as it is. An answer that
+/// was lost because the connection was reset has the status [`RESET`].
 pub fn request(host: &str, method: &str, path: &str, body: Option<&str>) -> Result<Reply> {
     exchange(host, method, path, body).with_context(|| format!("{method} {path}"))
 }
@@ -46,7 +47,8 @@ fn exchange(host: &str, method: &str, path: &str, body: Option<&str>) -> Result<
         .and_then(|()| stream.write_all(content.as_bytes()))
         .and_then(|()| stream.read_to_end(&mut bytes));
     match exchanged {
-        // A server that responds without reading the whole body then resets the connection, so its response may be lost.
+        // A server that responds without reading the whole body then resets the connection, so its response
+        // may be lost.
         Err(error) if [ErrorKind::ConnectionReset, ErrorKind::BrokenPipe].contains(&error.kind()) => {
             Ok(parse(&bytes).unwrap_or(Reply {
                 status: RESET,

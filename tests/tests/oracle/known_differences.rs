@@ -1,10 +1,14 @@
-//! Reads `differences.txt`, which lists the allowed differences between Docker's Swarm and Skep. Also finds lines that are obsolete.
+//! Reads `differences.txt`, which lists the allowed differences between Docker's Swarm and Skep. Also finds
+//! lines that are obsolete.
 //!
-//! - `purpose STEP PATH REASON` means that this part of the step's answer differs on purpose. `*` is a wildcard.
-//! - `unbuilt STEP FEATURE` means that Skep lacks the feature so far. The step's answer must differ, and may differ in any way.
+//! - `purpose STEP PATH REASON` means that this part of the step's answer differs on purpose. `*` is a
+//!   wildcard.
+//! - `unbuilt STEP FEATURE` means that Skep lacks the feature so far. The step's answer must differ, and may
+//!   differ in any way.
 //!
-//! A step that only reads waits for the differences of the lines that name it without a wildcard. So a difference that appears late,
-//! such as an address from Swarm's allocator, needs such a line or an earlier `wait` step.
+//! A step that only reads waits for the differences of the lines that name it without a wildcard. So a
+//! difference that appears late, such as an address from Swarm's allocator, needs such a line or an earlier
+//! `wait` step.
 
 use std::collections::BTreeSet;
 
@@ -76,7 +80,8 @@ impl KnownDifferences {
         self.unbuilt.contains(step)
     }
 
-    /// Whether a step differs exactly as listed: every difference has a line, and every line for only this step has a difference.
+    /// Whether a step differs exactly as listed: every difference has a line, and every line for only this
+    /// step has a difference.
     pub fn is_as_listed(&self, step: &str, differences: &[Difference]) -> bool {
         let is_listed = |difference| {
             self.purposes

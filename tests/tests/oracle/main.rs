@@ -1,5 +1,5 @@
-//! Runs the same scripts (`scripts/`) against dockerd's own Swarm mode and against Skep, and compares every answer.
-//! `differences.txt` lists what may differ; `SKEP_ORACLE_BLESS=1` updates it.
+//! Runs the same scripts (`scripts/`) against dockerd's own Swarm mode and against Skep, and compares every
+//! answer. `differences.txt` lists what may differ; `SKEP_ORACLE_BLESS=1` updates it.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
@@ -118,8 +118,9 @@ impl Fixture {
         Ok(())
     }
 
-    /// Returns the unexplained differences of a step. A step that only reads is repeated until it differs as listed, because both sides
-    /// finish a change after they have responded. Equal responses are not enough: Swarm may not have allocated an address yet.
+    /// Returns the unexplained differences of a step. A step that only reads is repeated until it differs as
+    /// listed, because both sides finish a change after they have responded. Equal responses are not enough:
+    /// Swarm may not have allocated an address yet.
     fn step(
         &self,
         step: &Step,
@@ -195,7 +196,8 @@ fn read(file: &str) -> Result<String> {
 
 fn main() -> ExitCode {
     let tests: &[suite::Test<Fixture>] = &[
-        // This script runs first, because it lists all tasks, and in Swarm the tasks of jobs outlive their service.
+        // This script runs first, because it lists all tasks, and in Swarm the tasks of jobs outlive their
+        // service.
         ("tasks", |stage| stage.script("tasks")),
         ("services", |stage| stage.script("services")),
         ("service_options", |stage| stage.script("options")),

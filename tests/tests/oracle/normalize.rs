@@ -1,5 +1,5 @@
-//! Replaces ids, times and similar values with placeholders, because they always differ between two clusters. This also applies to
-//! overlay addresses, allocated ports, tokens, certificates and version indexes.
+//! Replaces ids, times and similar values with placeholders, because they always differ between two clusters.
+//! This also applies to overlay addresses, allocated ports, tokens, certificates and version indexes.
 
 use std::collections::BTreeMap;
 

@@ -1,17 +1,22 @@
-//! Parses the scripts in `scripts/`. Each line is one step, `LABEL: KIND ...`. Empty lines and lines that begin with `#` are ignored.
+//! Parses the scripts in `scripts/`. Each line is one step, `LABEL: KIND ...`. Empty lines and lines that
+//! begin with `#` are ignored.
 //!
-//! - `cli ARGUMENTS` runs `docker ARGUMENTS`, with shell quoting. The exit code, output and errors are compared.
+//! - `cli ARGUMENTS` runs `docker ARGUMENTS`, with shell quoting. The exit code, output and errors are
+//!   compared.
 //! - `api METHOD PATH [BODY]` sends a request. It uses API version 1.41 unless the path begins with `/v`.
-//! - `wait TEXT == ARGUMENTS` waits until `docker ARGUMENTS` prints TEXT. Output lines are joined with spaces.
-//! - `let NAME = ARGUMENTS` stores the output of `docker ARGUMENTS` in `${NAME}`. Each of the two clusters has its own value.
-//! - `in NAME COMMAND` runs a shell command in a container. NAME is a container's name, or `SERVICE.SLOT`. See `container_probes.rs`.
+//! - `wait TEXT == ARGUMENTS` waits until `docker ARGUMENTS` prints TEXT. Output lines are joined with
+//!   spaces.
+//! - `let NAME = ARGUMENTS` stores the output of `docker ARGUMENTS` in `${NAME}`. Each of the two clusters
+//!   has its own value.
+//! - `in NAME COMMAND` runs a shell command in a container. NAME is a container's name, or `SERVICE.SLOT`.
+//!   See `container_probes.rs`.
 //! - `netns NAME COMMAND` runs a shell command with the node's programs in the container's network namespace.
 //! - `inspect NAME FORMAT` inspects the container on its node.
 //!
 //! ARGUMENTS that begin with `@2` go to the second node.
 //!
-//! Both sides take an unknown name for the prefix of an id. So a step that looks up a missing object must use a name that no random id
-//! begins with: a long name, or a name with a hyphen.
+//! Both sides take an unknown name for the prefix of an id. So a step that looks up a missing object must use
+//! a name that no random id begins with: a long name, or a name with a hyphen.
 
 use anyhow::{Context, Result, bail, ensure};
 

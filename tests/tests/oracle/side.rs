@@ -1,5 +1,5 @@
-//! Runs a script's steps on one of the two compared clusters, Docker's Swarm or Skep. Afterwards, removes what the script created.
-//! Also sets the timeout of a step.
+//! Runs a script's steps on one of the two compared clusters, Docker's Swarm or Skep. Afterwards, removes
+//! what the script created. Also sets the timeout of a step.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -33,7 +33,8 @@ pub struct Side {
 pub type Variables = BTreeMap<String, String>;
 
 impl Side {
-    /// A swarm of one manager, and a second node that has not joined. With an agent it is Skep, without one dockerd's Swarm mode.
+    /// A swarm of one manager, and a second node that has not joined. With an agent it is Skep, without one
+    /// dockerd's Swarm mode.
     pub fn build(label: &str, agent: bool) -> Result<Self> {
         // `differences.txt` describes the Swarm mode of Debian 12's Engine.
         let builder = Cluster::builder(label).nodes(2).engine(Engine::System);
@@ -124,8 +125,9 @@ impl Side {
         command::run(&mut docker, WAIT_TIMEOUT)
     }
 
-    /// As [`Self::docker`], but tries again when Swarm refuses to remove the network of a service that was removed a moment
-    /// before. That happens on a busy machine (swarmkit manager/controlapi/network.go `removeNetwork`).
+    /// As [`Self::docker`], but tries again when Swarm refuses to remove the network of a service that was
+    /// removed a moment before. That happens on a busy machine (swarmkit manager/controlapi/network.go
+    /// `removeNetwork`).
     fn docker_past_race(&self, line: &str) -> Result<Output> {
         let first = self.docker(line)?;
         let begin = Instant::now();
@@ -194,7 +196,8 @@ impl Side {
     }
 }
 
-/// Sorts the lines, because lists have no order, and the CLI creates a stack's services in any order. JSON is unchanged. Ids sort by their placeholders.
+/// Sorts the lines, because lists have no order, and the CLI creates a stack's services in any order. JSON is
+/// unchanged. Ids sort by their placeholders.
 fn ordered(text: &str) -> String {
     if text.starts_with(['[', '{']) {
         return text.to_string();

@@ -1,7 +1,9 @@
-//! Tests the dashboard in a headless Chromium, with fixed data (`swarm.mjs`) instead of a swarm. The test cases are in `cases.mjs`.
+//! Tests the dashboard in a headless Chromium, with fixed data (`swarm.mjs`) instead of a swarm. The test
+//! cases are in `cases.mjs`.
 //!
-//! The test saves a screenshot of every page in `target/pages/`. When the page's look changes, copy `readme.png` from there to
-//! `docs/images/dashboard.png`. To view the pages in a browser, run `node tests/tests/pages/server.mjs`.
+//! The test saves a screenshot of every page in `target/pages/`. When the page's look changes, copy
+//! `readme.png` from there to `docs/images/dashboard.png`. To view the pages in a browser, run
+//! `node tests/tests/pages/server.mjs`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,7 +11,8 @@ use std::time::Duration;
 use anyhow::Result;
 use skep_tests::{command, target_dir, tools, workspace};
 
-/// Only ends a run that hangs. On a slow machine, the cases take more than five minutes beside the other layers.
+/// Only ends a run that hangs. On a slow machine, the cases take more than five minutes beside the other
+/// layers.
 const RUN_TIMEOUT: Duration = Duration::from_secs(1200);
 
 #[test]

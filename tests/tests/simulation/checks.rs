@@ -1,5 +1,5 @@
-//! Checks the managers and the node of a process whenever the process has finished a step. A violation panics, which ends the seed.
-//! `checks/states.rs` has the rules for the swarm's state.
+//! Checks the managers and the node of a process whenever the process has finished a step. A violation
+//! panics, which ends the seed. `checks/states.rs` has the rules for the swarm's state.
 
 mod states;
 
@@ -19,7 +19,8 @@ use crate::kernel::{self, HostId};
 use states::States;
 pub use states::stamp_of;
 
-/// Once the successor leads, a leader transfer waits at most this long for the successor's response (`control/manager/src/raft/leader_transfer.rs`).
+/// Once the successor leads, a leader transfer waits at most this long for the successor's response
+/// (`control/manager/src/raft/leader_transfer.rs`).
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A manager takes a step in this time. A longer gap between two steps is a pause of its process.
 const MAX_STEP_GAP: Duration = Duration::from_millis(250);
@@ -52,7 +53,8 @@ struct WatchedManager {
     witness: Inspector,
     /// The last Raft status, and its time.
     last: Option<(Duration, RaftStatus)>,
-    /// During a leader transfer: the last index in the manager's log at the start, and how long it has had later entries.
+    /// During a leader transfer: the last index in the manager's log at the start, and how long it has had
+    /// later entries.
     yielding: Option<(u64, Duration)>,
 }
 
@@ -131,7 +133,8 @@ pub fn inspectors() -> Vec<Inspector> {
 }
 
 impl WatchedManager {
-    /// A leader writes nothing during a hand-over, so a later entry is from the next leader. `passed`: the time since the last step.
+    /// A leader writes nothing during a hand-over, so a later entry is from the next leader. `passed`: the
+    /// time since the last step.
     fn check_hand_over(&mut self, sight: &RaftStatus, passed: Duration) {
         if !sight.is_transferring {
             self.yielding = None;

@@ -1,7 +1,8 @@
-//! Clients that count up a label of a config through all managers, and so show lost writes, double writes and stale reads.
+//! Clients that count up a label of a config through all managers, and so show lost writes, double writes and
+//! stale reads.
 //!
-//! A client reads the counter, and saves the next number with the version that it has read. So each number has exactly one writer. A
-//! write without an answer may or may not have happened.
+//! A client reads the counter, and saves the next number with the version that it has read. So each number
+//! has exactly one writer. A write without an answer may or may not have happened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

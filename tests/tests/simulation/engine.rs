@@ -1,5 +1,6 @@
-//! A simulated Docker Engine, with the calls that an agent makes for its tasks. It has every image. Containers of a [`BROKEN`] image
-//! exit soon after their start. The Engine has a label with a number that only rises, so the checks can tell old reports from new ones.
+//! A simulated Docker Engine, with the calls that an agent makes for its tasks. It has every image.
+//! Containers of a [`BROKEN`] image exit soon after their start. The Engine has a label with a number that
+//! only rises, so the checks can tell old reports from new ones.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -194,7 +195,8 @@ fn refusal(status: StatusCode, message: &str) -> Response {
     (status, Json(json!({"message": message}))).into_response()
 }
 
-/// Makes the file by which a real agent announces its network driver. An agent asks its Engine again when it finds a new driver.
+/// Makes the file by which a real agent announces its network driver. An agent asks its Engine again when it
+/// finds a new driver.
 pub fn announce_driver() {
     std::fs::create_dir_all("/run/docker/plugins").unwrap();
     std::fs::write("/run/docker/plugins/skep.sock", "").unwrap();

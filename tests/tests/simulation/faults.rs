@@ -1,5 +1,6 @@
-//! The faults of a simulation. Each fault lasts for some seconds and then heals, and faults overlap. A seed uses only some kinds of
-//! faults, because a mix of all kinds keeps the swarm from doing anything (Groce et al., "Swarm Testing", ISSTA 2012).
+//! The faults of a simulation. Each fault lasts for some seconds and then heals, and faults overlap. A seed
+//! uses only some kinds of faults, because a mix of all kinds keeps the swarm from doing anything (Groce et
+//! al., "Swarm Testing", ISSTA 2012).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,8 @@ const ALL: [Fault; 18] = [
     Fault::ContainerCrash,
 ];
 
-/// The faults that most often lead to a new leader while the old one has unfinished work. Each seed has some of them.
+/// The faults that most often lead to a new leader while the old one has unfinished work. Each seed has some
+/// of them.
 const LEADER_FAULTS: [Fault; 3] = [
     Fault::PowerCut,
     Fault::Pause(Pause::Frozen),

@@ -1,4 +1,5 @@
-//! A simulated host with its agent. The agent is put together as in `agent/node/src/agent.rs`, but has no data plane.
+//! A simulated host with its agent. The agent is put together as in `agent/node/src/agent.rs`, but has no
+//! data plane.
 
 use std::fs;
 use std::net::Ipv4Addr;

@@ -1,7 +1,9 @@
-//! Simulates whole swarms with faults, each from one seed. The agents are the real ones, without their data plane. `docs/contributing/testing.md`
-//! says what is checked, and how to repeat a seed.
+//! Simulates whole swarms with faults, each from one seed. The agents are the real ones, without their data
+//! plane. `docs/contributing/testing.md` says what is checked, and how to repeat a seed.
 //!
-//! In reading order: `scenario.rs` (the course of a seed), `world`, `faults`, the clients (`counter`, `services`, `operator`), `checks` and `health`. Below them are the simulated parts: `host`, `engine`, `network` and `kernel`. `runner` gives each seed its own process.
+//! In reading order: `scenario.rs` (the course of a seed), `world`, `faults`, the clients (`counter`,
+//! `services`, `operator`), `checks` and `health`. Below them are the simulated parts: `host`, `engine`,
+//! `network` and `kernel`. `runner` gives each seed its own process.
 #![expect(clippy::unwrap_used, reason = "the whole program is a test")]
 
 mod checks;

@@ -1,5 +1,5 @@
-//! Carries the TCP connections between hosts. Bytes arrive late, but in order, as with TCP: a lost packet delays its connection, and a
-//! cut holds the bytes back until it heals. Connections overtake each other.
+//! Carries the TCP connections between hosts. Bytes arrive late, but in order, as with TCP: a lost packet
+//! delays its connection, and a cut holds the bytes back until it heals. Connections overtake each other.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,5 +1,5 @@
-//! Changes the members of the swarm as a patient operator would: repeats a command until it has worked, and follows the advice of
-//! errors. The faults go on meanwhile.
+//! Changes the members of the swarm as a patient operator would: repeats a command until it has worked, and
+//! follows the advice of errors. The faults go on meanwhile.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -38,7 +38,8 @@ pub async fn create_swarm(world: &World) {
     futures_util::future::join_all((1..world.hosts.len()).map(|host| join(world, host, role(host)))).await;
 }
 
-/// Demotes or promotes a host for a while, or lets it leave and join again. The host has its role again afterwards.
+/// Demotes or promotes a host for a while, or lets it leave and join again. The host has its role again
+/// afterwards.
 pub async fn change(world: &World, host: HostId) {
     let (role, other) = match host < world.plan.managers {
         true => (MANAGER, WORKER),
@@ -92,7 +93,8 @@ async fn node_id(world: &World, host: HostId) -> String {
 async fn set_role(world: &World, node_id: &str, role: &str) {
     let path = format!("/nodes/{node_id}");
     let role = role.to_lowercase();
-    // A request without an answer may still take effect later. A saved spec makes such a request out of sequence.
+    // A request without an answer may still take effect later. A saved spec makes such a request out of
+    // sequence.
     while let Some(mut node) = world.read(&path).await {
         node["Spec"]["Role"] = json!(role);
         if world.save(&path, &node).await.is_ok() {

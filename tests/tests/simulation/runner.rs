@@ -1,5 +1,6 @@
-//! Runs each seed in a new process, so that nothing of one seed reaches the next. The process has its own network and mount namespaces,
-//! no programs to start, and a log file in `target/simulation`. The log is kept if the seed fails.
+//! Runs each seed in a new process, so that nothing of one seed reaches the next. The process has its own
+//! network and mount namespaces, no programs to start, and a log file in `target/simulation`. The log is kept
+//! if the seed fails.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -139,7 +140,8 @@ fn end(code: i32) -> ! {
     unsafe { libc::_exit(code) }
 }
 
-/// Each line begins with the simulated time and the host. A panic in any thread fails the seed, as it would end a real agent.
+/// Each line begins with the simulated time and the host. A panic in any thread fails the seed, as it would
+/// end a real agent.
 fn begin_log() {
     let time: fn(&mut Writer<'_>) -> std::fmt::Result = |line| {
         let host = kernel::current_process().map_or_else(|| "--".to_string(), |(_, host)| format!("h{host}"));

@@ -1,5 +1,6 @@
-//! The course of one seed: makes a swarm, lets clients and operators work under faults, heals all, and waits until everything runs.
-//! In some seeds, the disk of a manager then goes back to the beginning, and more faults follow.
+//! The course of one seed: makes a swarm, lets clients and operators work under faults, heals all, and waits
+//! until everything runs. In some seeds, the disk of a manager then goes back to the beginning, and more
+//! faults follow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -143,7 +144,8 @@ impl Scenario {
         }
     }
 
-    /// Changes a minority of the managers at a time, so that the others have a quorum whatever becomes of the changes.
+    /// Changes a minority of the managers at a time, so that the others have a quorum whatever becomes of the
+    /// changes.
     async fn operate(&self, spared: Option<HostId>) {
         let world = &self.world;
         if world.one_in(4) {
@@ -189,7 +191,8 @@ impl Scenario {
         assert!(is_healthy, "the swarm does not recover: {obstacle}");
     }
 
-    /// The other managers are up meanwhile. Otherwise, Skep promises only that no write is lost silently (`docs/guides/disaster-recovery.md`).
+    /// The other managers are up meanwhile. Otherwise, Skep promises only that no write is lost silently
+    /// (`docs/guides/disaster-recovery.md`).
     async fn roll_back(&self, host: HostId) {
         tracing::info!(host, "FAULT a disk goes back to yesterday");
         let raft_id = checks::raft_status(host).expect("the manager runs").raft_id;

@@ -1,4 +1,5 @@
-//! Clients that create, scale, update and remove services. Some updates fail and roll back while somebody edits the service.
+//! Clients that create, scale, update and remove services. Some updates fail and roll back while somebody
+//! edits the service.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

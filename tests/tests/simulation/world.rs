@@ -1,4 +1,5 @@
-//! Holds all that one seed simulates: its plan, hosts and network, its random numbers, and the clients' way to the Docker API.
+//! Holds all that one seed simulates: its plan, hosts and network, its random numbers, and the clients' way
+//! to the Docker API.
 
 use std::ops::Range;
 use std::time::Duration;

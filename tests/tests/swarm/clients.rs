@@ -1,4 +1,5 @@
-//! Tests Skep as clients of the Docker API see it. Each topic, such as logs, metrics or third-party tools, has a file in `clients/`.
+//! Tests Skep as clients of the Docker API see it. Each topic, such as logs, metrics or third-party tools,
+//! has a file in `clients/`.
 
 pub mod api;
 pub mod attachments;

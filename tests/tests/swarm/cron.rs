@@ -1,5 +1,6 @@
-//! Tests services with a schedule (`skep.cron.schedule`), and the commands `skep cron` and `skep explain`. One test kills the leader
-//! just when a run is due, and another changes a running service. A stack written for swarm-cronjob must work unchanged.
+//! Tests services with a schedule (`skep.cron.schedule`), and the commands `skep cron` and `skep explain`.
+//! One test kills the leader just when a run is due, and another changes a running service. A stack written
+//! for swarm-cronjob must work unchanged.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;

@@ -1,5 +1,5 @@
-//! Tests a node whose state directory is full, read-only or damaged, or whose Docker Engine is down. The node must report the problem.
-//! New tasks must go to other nodes, and running tasks must continue.
+//! Tests a node whose state directory is full, read-only or damaged, or whose Docker Engine is down. The node
+//! must report the problem. New tasks must go to other nodes, and running tasks must continue.
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;

@@ -1,5 +1,6 @@
-//! Tests DNS resolution in containers. A name is looked up first in the swarm, then at the container's own DNS servers (`--dns`), then
-//! at the node's servers. Also tests aliases, and containers that join a network later.
+//! Tests DNS resolution in containers. A name is looked up first in the swarm, then at the container's own
+//! DNS servers (`--dns`), then at the node's servers. Also tests aliases, and containers that join a network
+//! later.
 
 use std::net::Ipv4Addr;
 
@@ -22,7 +23,8 @@ fn run(fixture: &Fixture, name: &str, options: &[&str], command: &[&str]) -> Res
     Ok(())
 }
 
-/// Checks that the container resolves these names to these addresses. With `at_once`, the first query must already succeed.
+/// Checks that the container resolves these names to these addresses. With `at_once`, the first query must
+/// already succeed.
 fn finds(fixture: &Fixture, container: &str, wanted: &[(&str, &str)], at_once: bool) -> Result<()> {
     let all = || -> Result<()> {
         for (name, address) in wanted {
@@ -46,7 +48,8 @@ fn set_name_server(fixture: &Fixture, server: Ipv4Addr) -> Result<()> {
     Ok(())
 }
 
-/// All on one network, with service `api`. The node's own name servers change before most of the containers start.
+/// All on one network, with service `api`. The node's own name servers change before most of the containers
+/// start.
 fn containers_find_all_names(stage: &Fixture) -> Result<()> {
     let names = |address: Ipv4Addr, table: &str| {
         let address = address.to_string();

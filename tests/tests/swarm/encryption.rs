@@ -1,5 +1,6 @@
-//! Tests that traffic on an encrypted network is never readable on the wire. Meanwhile, nodes join, agents restart, keys change
-//! (`skep net rekey`), and WireGuard becomes unavailable. Also tests `skep swarm encrypt always`.
+//! Tests that traffic on an encrypted network is never readable on the wire. Meanwhile, nodes join, agents
+//! restart, keys change (`skep net rekey`), and WireGuard becomes unavailable. Also tests
+//! `skep swarm encrypt always`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +27,8 @@ pub const TESTS: &[Test<Fixture>] = &[
     ),
 ];
 
-/// Requests in each phase: from every task to the VIP. The VIP picks tasks by a hash, and must not pick only one of two by chance.
+/// Requests in each phase: from every task to the VIP. The VIP picks tasks by a hash, and must not pick only
+/// one of two by chance.
 const REQUESTS: usize = 40;
 
 /// Runs `work` while the switch is captured. Returns how many responses were readable.

@@ -1,5 +1,5 @@
-//! The swarm of three managers that these tests share. Has helpers to create and remove services, and to repair the swarm after a
-//! failure.
+//! The swarm of three managers that these tests share. Has helpers to create and remove services, and to
+//! repair the swarm after a failure.
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::suite::Test;

@@ -1,5 +1,5 @@
-//! Tests `skep flows`. If a service cannot reach another service, every node must show both names and the reason. The nodes must stop
-//! reporting flows when the command ends.
+//! Tests `skep flows`. If a service cannot reach another service, every node must show both names and the
+//! reason. The nodes must stop reporting flows when the command ends.
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::flows::{FlowStream, is_watched};

@@ -39,7 +39,8 @@ const GATEWAY: &str = "10.81.0.1";
 /// Marks the containers and networks of these tests.
 const LABEL: &str = "host-test";
 
-/// Runs a test with the overlay `apps`, whose name sorts before `bridge`. Removes the test's containers and networks afterwards.
+/// Runs a test with the overlay `apps`, whose name sorts before `bridge`. Removes the test's containers and
+/// networks afterwards.
 fn with_overlay(fixture: &Fixture, test: fn(&Fixture) -> Result<()>) -> Result<()> {
     create_network(
         fixture.node(1),

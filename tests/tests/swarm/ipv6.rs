@@ -1,4 +1,5 @@
-//! Tests DNS names and virtual IPs on dual-stack networks (`docker network create --ipv6`), and IPv6 clients of published ports.
+//! Tests DNS names and virtual IPs on dual-stack networks (`docker network create --ipv6`), and IPv6 clients
+//! of published ports.
 
 use std::collections::BTreeSet;
 

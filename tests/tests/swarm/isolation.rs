@@ -1,5 +1,5 @@
-//! Tests that containers cannot reach anything in another network. This must hold even without the node's firewall rules, and after a
-//! restart of dockerd.
+//! Tests that containers cannot reach anything in another network. This must hold even without the node's
+//! firewall rules, and after a restart of dockerd.
 
 use std::net::Ipv4Addr;
 use std::thread;
@@ -67,7 +67,8 @@ impl Tenant {
 
 /// Returns the targets from which the container got a response.
 fn reachable_targets(fixture: &Fixture, from: &TaskContainer, doors: &[String]) -> Result<Vec<String>> {
-    // All targets are tried at once, because a dropped request takes the whole timeout. An unknown name also counts as unreachable.
+    // All targets are tried at once, because a dropped request takes the whole timeout. An unknown name also
+    // counts as unreachable.
     let line = format!(
         "for door in {}; do \
          (skep-testbox get http://$door/ --timeout-ms {DROP_TIMEOUT_MS} 2>/dev/null | grep -q '\"ok\":true' && echo $door) & \

@@ -1,8 +1,8 @@
-//! Tests the features of Swarm mode on three managers, with the stock docker CLI. This file sets the order of the tests, and each
-//! topic has its own file.
+//! Tests the features of Swarm mode on three managers, with the stock docker CLI. This file sets the order of
+//! the tests, and each topic has its own file.
 //!
-//! The tests share the swarm, so each test must leave it unchanged. The tests print timings, but fail only if a guarantee is broken.
-//! Tests that break a swarm are in `tests/tests/cluster/`.
+//! The tests share the swarm, so each test must leave it unchanged. The tests print timings, but fail only if
+//! a guarantee is broken. Tests that break a swarm are in `tests/tests/cluster/`.
 
 mod clients;
 mod cron;

@@ -1,5 +1,6 @@
-//! Tests `docker network create` with several subnets, an MTU, reserved addresses and a full subnet. Also tests replacing the ingress
-//! network, changing the networks of a running service, and services on host, bridge and macvlan networks.
+//! Tests `docker network create` with several subnets, an MTU, reserved addresses and a full subnet. Also
+//! tests replacing the ingress network, changing the networks of a running service, and services on host,
+//! bridge and macvlan networks.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -433,7 +434,8 @@ fn only_tasks_with_a_firewall_are_tracked(fixture: &Fixture) -> Result<()> {
         from_plain == 0 && from_guarded > 0,
         "{from_plain}, {from_guarded}"
     );
-    // The address of the Engine's resolver is still translated. That resolver knows the containers of its node.
+    // The address of the Engine's resolver is still translated. That resolver knows the containers of its
+    // node.
     let ask = ["exec", &plain[0].id, "nslookup", &plain[0].name, "127.0.0.11"];
     fixture.node(plain[0].node).docker_ok(&ask)?;
     fixture.remove(&["plain", "guarded"])?;

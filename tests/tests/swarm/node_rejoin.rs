@@ -1,5 +1,5 @@
-//! Tests nodes that rejoin the swarm after leaving it or losing all their files. Also tests a worker whose address changes. In each
-//! case, a global service must run on the node again.
+//! Tests nodes that rejoin the swarm after leaving it or losing all their files. Also tests a worker whose
+//! address changes. In each case, a global service must run on the node again.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

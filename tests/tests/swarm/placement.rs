@@ -1,5 +1,6 @@
-//! Tests how constraints, resources and host ports decide which node gets a task. Also covers `skep.placement.strategy=binpack`,
-//! `skep.rebalance` and `skep.volume.affinity`, and the errors in `docker service ps` when no node fits.
+//! Tests how constraints, resources and host ports decide which node gets a task. Also covers
+//! `skep.placement.strategy=binpack`, `skep.rebalance` and `skep.volume.affinity`, and the errors in
+//! `docker service ps` when no node fits.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Tests images from a password-protected registry (`--with-registry-auth`). The credentials must reach the nodes that pull the image,
-//! and must not appear in any API answer or log.
+//! Tests images from a password-protected registry (`--with-registry-auth`). The credentials must reach the
+//! nodes that pull the image, and must not appear in any API answer or log.
 
 use std::fs;
 use std::process::Command;

@@ -1,5 +1,6 @@
-//! Tests `docker node promote` and `demote`, the settings of `swarm update`, and the rotation of the root certificate
-//! (`swarm ca --rotate`). Also tests join tokens, including the expiring tokens of `skep swarm token`.
+//! Tests `docker node promote` and `demote`, the settings of `swarm update`, and the rotation of the root
+//! certificate (`swarm ca --rotate`). Also tests join tokens, including the expiring tokens of
+//! `skep swarm token`.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;

@@ -1,5 +1,5 @@
-//! Tests secrets and configs, including templates and stack files. The files in containers must have the right owner and mode. The
-//! data must be kept only in memory, and only on the nodes that need it.
+//! Tests secrets and configs, including templates and stack files. The files in containers must have the
+//! right owner and mode. The data must be kept only in memory, and only on the nodes that need it.
 
 use std::path::PathBuf;
 

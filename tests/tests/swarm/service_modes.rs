@@ -1,4 +1,5 @@
-//! Tests global services and jobs. Also checks the state and error that `docker service ps` shows for ended tasks.
+//! Tests global services and jobs. Also checks the state and error that `docker service ps` shows for ended
+//! tasks.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
@@ -27,7 +28,8 @@ pub const TESTS: &[Test<Fixture>] = &[
 /// A service by name, its options, its program, and how its task ends: desired state, state, error.
 type Run<'a> = (&'a str, &'a [&'a str], &'a [&'a str], [&'a str; 3]);
 
-/// Returns the rows of `docker service ps`, newest first within a slot: name, desired state, first word of the state, and error.
+/// Returns the rows of `docker service ps`, newest first within a slot: name, desired state, first word of
+/// the state, and error.
 fn tasks(fixture: &Fixture, service: &str) -> Result<Vec<[String; 4]>> {
     let format = "{{.Name}}|{{.DesiredState}}|{{.CurrentState}}|{{.Error}}";
     let text = fixture.docker(&["service", "ps", "--no-trunc", "--format", format, service])?;

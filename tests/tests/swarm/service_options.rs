@@ -1,5 +1,6 @@
-//! Tests that the options of `docker service create` take effect in the container. Covers capabilities, limits, users, mounts, DNS and
-//! log drivers. An option that no node supports must be refused. `placement.rs` tests which node gets a task.
+//! Tests that the options of `docker service create` take effect in the container. Covers capabilities,
+//! limits, users, mounts, DNS and log drivers. An option that no node supports must be refused.
+//! `placement.rs` tests which node gets a task.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};

@@ -1,5 +1,6 @@
-//! Tests updates that fail, pause or roll back, forced updates, and updates that find no node (`skep.update.deadline`). Also tests
-//! that clients reach only healthy tasks. See `updates_under_load.rs` for requests during an update.
+//! Tests updates that fail, pause or roll back, forced updates, and updates that find no node
+//! (`skep.update.deadline`). Also tests that clients reach only healthy tasks. See `updates_under_load.rs`
+//! for requests during an update.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;

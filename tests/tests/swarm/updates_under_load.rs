@@ -1,5 +1,5 @@
-//! Updates a service while requests go to its published port and its VIP. No request may fail. Also tests that a task stops only when
-//! its connections have ended (`skep.drain`). See `updates.rs` for other updates.
+//! Updates a service while requests go to its published port and its VIP. No request may fail. Also tests
+//! that a task stops only when its connections have ended (`skep.drain`). See `updates.rs` for other updates.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -62,7 +62,8 @@ fn send_requests(done: &AtomicBool, start: impl Fn() -> Result<Background>) -> R
     }
 }
 
-/// Sends requests through the published port of one node. A client that dials several nodes may use the same source port for two of them at once, which a task cannot distinguish.
+/// Sends requests through the published port of one node. A client that dials several nodes may use the same
+/// source port for two of them at once, which a task cannot distinguish.
 fn request_port(fixture: &Fixture, done: &AtomicBool) -> Result<Vec<Reply>> {
     let url = format!("http://{}:{PORT}/sleep/50", fixture.node(2).address());
     send_requests(done, || {
@@ -162,7 +163,8 @@ fn remove(stage: &Fixture, network: &str) -> Result<()> {
     Ok(())
 }
 
-/// One replica at a time stops before its replacement starts, and the replacement needs time until it responds.
+/// One replica at a time stops before its replacement starts, and the replacement needs time until it
+/// responds.
 fn an_update_with_a_health_check_fails_no_request(fixture: &Fixture) -> Result<()> {
     with_client(fixture, "checked", CHECK, 3, &[])?;
     remove(fixture, "checked")

@@ -1,5 +1,5 @@
-//! Tests `skep volume move` without faults: its refusals, Ctrl-C and cancelling, a move of a volume and a folder under a writer, and
-//! the way back with `--from` through a firewall.
+//! Tests `skep volume move` without faults: its refusals, Ctrl-C and cancelling, a move of a volume and a
+//! folder under a writer, and the way back with `--from` through a firewall.
 
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;

@@ -26,7 +26,8 @@ pub fn run(topology: &'static Topology) -> Result<()> {
     result.with_context(|| fixture.cluster.summary())
 }
 
-/// Checks that all requests succeeded, that `tasks` different servers responded, and that these saw the address `client`.
+/// Checks that all requests succeeded, that `tasks` different servers responded, and that these saw the
+/// address `client`.
 pub fn responses(output: &Output, tasks: usize, client: Option<&str>) -> Result<()> {
     let replies = client::replies(output)?;
     let servers = client::count_by_host(&replies)?;
@@ -129,7 +130,8 @@ pub fn hairpin(fixture: &Fixture) -> Result<()> {
             if host == "127.0.0.1" {
                 continue;
             }
-            // Tasks cannot dial their own node by IPv6, so they use their default gateway: see docs/guides/ipv6.md.
+            // Tasks cannot dial their own node by IPv6, so they use their default gateway: see
+            // docs/guides/ipv6.md.
             let host = match fixture.topology.is_ipv6() {
                 true => "$(busybox ip -4 route | busybox awk '/^default/ { print $3 }')",
                 false => &host,

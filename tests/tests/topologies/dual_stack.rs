@@ -1,7 +1,8 @@
-//! Tests IPv6 clients of a swarm whose nodes talk IPv4 to each other: `skep ingress ipv6`, and IPv6 floating IPs.
+//! Tests IPv6 clients of a swarm whose nodes talk IPv4 to each other: `skep ingress ipv6`, and IPv6 floating
+//! IPs.
 //!
-//! Node 1 is the manager and runs the tasks. Node 3 has its addresses on a bridge. The MTU is 1280, so containers start with less than
-//! IPv6 needs.
+//! Node 1 is the manager and runs the tasks. Node 3 has its addresses on a bridge. The MTU is 1280, so
+//! containers start with less than IPv6 needs.
 
 use std::time::Duration;
 
@@ -189,7 +190,8 @@ impl DualStack {
         ensure_alive(sessions)
     }
 
-    /// Waits until the node holds the shared address, and is the only one that answers neighbour solicitations for it.
+    /// Waits until the node holds the shared address, and is the only one that answers neighbour
+    /// solicitations for it.
     fn wait_for_holder(&self, number: usize) -> Result<()> {
         eventually(&format!("node{number} as the only holder"), || {
             let rows: Vec<Value> = serde_json::from_str(&self.skep("ingress ls -o json")?)?;

@@ -1,4 +1,5 @@
-//! Runs the same checks on the kinds of host networks that users have. `table.rs` lists them, as does docs/reference/networking.md.
+//! Runs the same checks on the kinds of host networks that users have. `table.rs` lists them, as does
+//! docs/reference/networking.md.
 
 mod checks;
 mod dual_stack;

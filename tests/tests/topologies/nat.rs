@@ -6,7 +6,8 @@ use skep_tests::swarm;
 use crate::checks::{self, responses};
 use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, TIMEOUT, eventually, sh, words};
 
-/// The nodes have the same private subnet but no private path, as at two providers. No node reaches its own public address.
+/// The nodes have the same private subnet but no private path, as at two providers. No node reaches its own
+/// public address.
 pub fn connect(fixture: &Fixture) -> Result<()> {
     fixture.on_client(
         "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.eth0.send_redirects=0

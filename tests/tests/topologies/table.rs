@@ -1,5 +1,5 @@
-//! The topologies. Each starts as a flat network: node N has 192.168.50.N on `eth0`. The client has 192.168.50.250, is the nodes'
-//! default gateway, and stands for the internet as 203.0.113.1.
+//! The topologies. Each starts as a flat network: node N has 192.168.50.N on `eth0`. The client has
+//! 192.168.50.250, is the nodes' default gateway, and stands for the internet as 203.0.113.1.
 
 use anyhow::Result;
 use skep_tests::network;
@@ -29,8 +29,8 @@ pub const FLAT: Topology = Topology {
     ..BASE
 };
 
-/// Hetzner and Google Cloud: /32 addresses, no neighbours but the router, source filtering, MTU 1450. A load balancer's address is
-/// local by a route.
+/// Hetzner and Google Cloud: /32 addresses, no neighbours but the router, source filtering, MTU 1450. A load
+/// balancer's address is local by a route.
 pub const ROUTED: Topology = Topology {
     connect: connect_routed,
     paths: &[
@@ -139,7 +139,8 @@ fn restart_vpn(fixture: &Fixture) -> Result<()> {
     checks::overlays(fixture)
 }
 
-/// Proxmox: the host's addresses are on bridges, whose frames pass the firewall. The bridges have MAC addresses of their own.
+/// Proxmox: the host's addresses are on bridges, whose frames pass the firewall. The bridges have MAC
+/// addresses of their own.
 pub const BRIDGE: Topology = Topology {
     connect: connect_bridges,
     paths: &[LAN, PRIVATE],
@@ -162,7 +163,8 @@ fn connect_bridges(fixture: &Fixture) -> Result<()> {
     )
 }
 
-/// The swarm runs over a private network. A VPN serves only clients, who also dial an address of the public interface through it.
+/// The swarm runs over a private network. A VPN serves only clients, who also dial an address of the public
+/// interface through it.
 pub const TWO_INTERFACES: Topology = Topology {
     connect: connect_two_interfaces,
     advertise: PRIVATE.nodes,

@@ -1,5 +1,5 @@
-//! Tests that the swarm orders a certificate from an ACME server (`pebble`), which checks the challenge through one node. Afterwards,
-//! all nodes must have the certificate.
+//! Tests that the swarm orders a certificate from an ACME server (`pebble`), which checks the challenge
+//! through one node. Afterwards, all nodes must have the certificate.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

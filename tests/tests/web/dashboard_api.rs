@@ -1,5 +1,6 @@
-//! Tests the dashboard (`skep ui`) by sending the requests that a browser would send. A link from one manager must work on another
-//! manager. The event stream must show when a service is scaled. No secret may be readable, and `skep ui off` must end all access.
+//! Tests the dashboard (`skep ui`) by sending the requests that a browser would send. A link from one manager
+//! must work on another manager. The event stream must show when a service is scaled. No secret may be
+//! readable, and `skep ui off` must end all access.
 
 use std::fs::{self, File};
 
@@ -152,7 +153,8 @@ impl Browser<'_> {
             "/api/services/seen/update?version={}",
             service["Version"]["Index"]
         );
-        // Over HTTP/2, a refusal that overtakes the body resets the stream (RFC 9113, 8.1), and curl 7.88 reports that as an error.
+        // Over HTTP/2, a refusal that overtakes the body resets the stream (RFC 9113, 8.1), and curl 7.88
+        // reports that as an error.
         self.curl(&path, &["--http1.1", "--data", &spec.to_string()])
     }
 

@@ -1,5 +1,5 @@
-//! Tests the dashboard on a real swarm. A browser opens a link from `skep ui` and scales a service. `tests/tests/pages/` tests the
-//! contents of the pages.
+//! Tests the dashboard on a real swarm. A browser opens a link from `skep ui` and scales a service.
+//! `tests/tests/pages/` tests the contents of the pages.
 
 use anyhow::{Result, ensure};
 use rcgen::{CertificateParams, KeyPair};

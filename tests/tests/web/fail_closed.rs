@@ -1,4 +1,5 @@
-//! Tests that a mistake in a label, a removed service or a restart of the gateway never opens what was protected.
+//! Tests that a mistake in a label, a removed service or a restart of the gateway never opens what was
+//! protected.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;

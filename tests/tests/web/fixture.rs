@@ -1,5 +1,5 @@
-//! The swarm that these tests share, with the gateway enabled. Has helpers that send requests through any node, as a browser would.
-//! Also tests that disabling the gateway leaves nothing behind.
+//! The swarm that these tests share, with the gateway enabled. Has helpers that send requests through any
+//! node, as a browser would. Also tests that disabling the gateway leaves nothing behind.
 
 use std::time::Duration;
 
@@ -36,7 +36,8 @@ impl Fixture {
         Ok(stage)
     }
 
-    /// Whether the connections of the tests' one client are spread over all gateways, so that tests reach them all. By default they are not.
+    /// Whether the connections of the tests' one client are spread over all gateways, so that tests reach
+    /// them all. By default they are not.
     pub fn spread(&self, is_spread: bool) -> Result<()> {
         let change = match is_spread {
             true => ["--label-add", "skep.ingress.affinity=none"],
@@ -128,7 +129,8 @@ impl Fixture {
         Ok(page)
     }
 
-    /// Waits until all nodes are ready, each runs one gateway task, and no update of the gateway is under way.
+    /// Waits until all nodes are ready, each runs one gateway task, and no update of the gateway is under
+    /// way.
     pub fn wait_until_settled(&self) -> Result<()> {
         swarm::wait_for_nodes(self.node(1), 3, DEFAULT_TIMEOUT)?;
         swarm::wait_for_replicas(self.node(1), "skep-gateway", "3/3", DEFAULT_TIMEOUT)?;

@@ -1,5 +1,5 @@
-//! Tests the HTTP gateway on a swarm of three nodes, with the stock docker CLI and curl. This file sets the order of the tests, and
-//! each topic has its own file.
+//! Tests the HTTP gateway on a swarm of three nodes, with the stock docker CLI and curl. This file sets the
+//! order of the tests, and each topic has its own file.
 //!
 //! The tests share the swarm. They print timings, but fail only if a guarantee is broken.
 

@@ -1,5 +1,5 @@
-//! Tests that the running gateway joins the network of each routed service, even if that network is encrypted. The gateway must not
-//! prevent the removal of these networks.
+//! Tests that the running gateway joins the network of each routed service, even if that network is
+//! encrypted. The gateway must not prevent the removal of these networks.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;

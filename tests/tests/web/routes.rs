@@ -1,4 +1,5 @@
-//! Tests that labels create a route on every node, that tasks learn who the client is, and that only labelled services become public.
+//! Tests that labels create a route on every node, that tasks learn who the client is, and that only labelled
+//! services become public.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

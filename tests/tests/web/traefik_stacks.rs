@@ -1,4 +1,5 @@
-//! Deploys the unchanged Traefik stack files in `traefik_stacks/`, and runs the checks at the top of each file.
+//! Deploys the unchanged Traefik stack files in `traefik_stacks/`, and runs the checks at the top of each
+//! file.
 //! - `# ask URL [OPTIONS OF CURL] = STATUS [TEXT]` sends a request and checks the answer.
 //! - `# always ...` is like `fetch`, but requires that answer several times in a row, through all nodes.
 //! - `# list TEXT` requires TEXT in the output of `skep gateway ls`.
@@ -52,7 +53,8 @@ fn stacks_for_traefik_work_unchanged(stage: &Fixture) -> Result<()> {
     for (name, file) in &files {
         let text = fs::read_to_string(file)?;
         for line in text.lines() {
-            // The tasks of all stacks start at the same time. After a failure, the other checks only complete the report.
+            // The tasks of all stacks start at the same time. After a failure, the other checks only complete
+            // the report.
             let patience = if wrong.is_empty() {
                 2 * DEFAULT_TIMEOUT
             } else {
@@ -91,7 +93,8 @@ fn files() -> Result<Vec<(String, PathBuf)>> {
     Ok(files)
 }
 
-/// Sends the request through each of `nodes` in turn. The first node is the one on which the stack was deployed.
+/// Sends the request through each of `nodes` in turn. The first node is the one on which the stack was
+/// deployed.
 fn check(stage: &Fixture, line: &str, nodes: &[usize], patience: Duration) -> Result<()> {
     let (question, answer) = line.split_once(" = ").context("no answer")?;
     let (status, text) = answer.split_once(' ').unwrap_or((answer, ""));

@@ -1,6 +1,7 @@
-//! Sends requests through the gateway while a service or the gateway itself is updated. No request may fail. The same must hold when a
-//! gateway process dies or the agent restarts. One test measures the outage when ports move from another service to the gateway.
-//! Another checks that a client's rate limit does not grow with the number of nodes.
+//! Sends requests through the gateway while a service or the gateway itself is updated. No request may fail.
+//! The same must hold when a gateway process dies or the agent restarts. One test measures the outage when
+//! ports move from another service to the gateway. Another checks that a client's rate limit does not grow
+//! with the number of nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -119,7 +120,8 @@ fn an_update_fails_no_request(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-/// The first process keeps the sockets, so connections wait for the next worker. Only requests under way are lost.
+/// The first process keeps the sockets, so connections wait for the next worker. Only requests under way are
+/// lost.
 fn a_worker_that_dies_is_replaced_at_once(fixture: &Fixture) -> Result<()> {
     let gateways = swarm::containers(&fixture.cluster, "skep-gateway")?;
     let replies = under_load(fixture, || {
@@ -164,7 +166,9 @@ fn its_own_update_fails_no_request(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-/// Moves the ports from another service to the gateway and back, with the commands in `docs/guides/migrate-from-traefik.md`. A change of ports replaces a service's tasks, so nothing responds until the first new task runs.
+/// Moves the ports from another service to the gateway and back, with the commands in
+/// `docs/guides/migrate-from-traefik.md`. A change of ports replaces a service's tasks, so nothing responds
+/// until the first new task runs.
 fn the_ports_change_hands(stage: &Fixture) -> Result<()> {
     let skep = |arguments: &[&str]| stage.node(1).skep(&[&["gateway"], arguments].concat());
     let update = |change: &str, port: &str| {

@@ -1,5 +1,6 @@
-//! Chooses the agent binary for a benchmark. The default is a release build of these sources, and `--debug` selects a debug build.
-//! `--agent` names another binary, such as an older build to compare with. `--smoke` only checks that the benchmark works.
+//! Chooses the agent binary for a benchmark. The default is a release build of these sources, and `--debug`
+//! selects a debug build. `--agent` names another binary, such as an older build to compare with. `--smoke`
+//! only checks that the benchmark works.
 
 use std::fmt;
 use std::path::PathBuf;

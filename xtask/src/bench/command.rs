@@ -1,4 +1,5 @@
-//! The subcommands of `cargo xtask bench`. Each must accept `--smoke`, because the test layer `smoke` runs them all.
+//! The subcommands of `cargo xtask bench`. Each must accept `--smoke`, because the test layer `smoke` runs
+//! them all.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -14,11 +15,13 @@ pub enum Benchmark {
     Control(control::Options),
     /// Compares the HTTP gateway's CPU time and memory with HAProxy, nginx, Caddy and Traefik.
     Gateway(gateway::Options),
-    /// Compares the cost of container-to-container traffic with Docker's overlay, and with the kernel's bridge and VXLAN.
+    /// Compares the cost of container-to-container traffic with Docker's overlay, and with the kernel's
+    /// bridge and VXLAN.
     Net(net::Options),
     /// Compares the downtime and the bytes sent in a volume move with two passes of rsync.
     Data(data::Options),
-    /// Measures speed, CPU time, memory and traffic of three managers with up to thousands of simulated nodes.
+    /// Measures speed, CPU time, memory and traffic of three managers with up to thousands of simulated
+    /// nodes.
     Scale(scale::Options),
     /// Compares the memory and idle CPU time of 12 real nodes with 30 stacks with Docker Swarm mode.
     Small(Agent),

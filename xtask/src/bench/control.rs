@@ -1,5 +1,5 @@
-//! `cargo xtask bench control` and its options. The benchmark compares the speed and fault tolerance of the control planes of Docker
-//! Swarm and Skep. `control/metrics.rs` lists the measurements and their goals.
+//! `cargo xtask bench control` and its options. The benchmark compares the speed and fault tolerance of the
+//! control planes of Docker Swarm and Skep. `control/metrics.rs` lists the measurements and their goals.
 
 mod api;
 mod faults;
@@ -28,7 +28,8 @@ pub struct Options {
     /// The number of rounds. Each round measures Swarm and Skep in turn.
     #[arg(long, default_value_t = 5, default_value_if("smoke", "true", "1"))]
     rounds: usize,
-    /// Measures only the metrics whose name contains this text. Without it, a smoke run skips the metrics that are slow at any size.
+    /// Measures only the metrics whose name contains this text. Without it, a smoke run skips the metrics
+    /// that are slow at any size.
     #[arg(long = "only")]
     only: Vec<String>,
     /// How many seconds the CPU is overloaded.
@@ -38,7 +39,8 @@ pub struct Options {
     agent: Agent,
 }
 
-/// Runs the measurements, prints a table, and writes target/bench/control.json. The results are written even after an error.
+/// Runs the measurements, prints a table, and writes target/bench/control.json. The results are written even
+/// after an error.
 pub fn run(options: &Options) -> Result<()> {
     require_root("measuring")?;
     let is_selected = |figure: &&Metric| {

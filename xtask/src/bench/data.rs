@@ -1,6 +1,9 @@
-//! `cargo xtask bench data`: moves a directory between two nodes, and measures the service's downtime and the bytes of the last pass. For comparison, two passes of rsync copy the same directory in the same run. Then `data/replication.rs` measures asynchronous replication of the directory.
+//! `cargo xtask bench data`: moves a directory between two nodes, and measures the service's downtime and the
+//! bytes of the last pass. For comparison, two passes of rsync copy the same directory in the same run. Then
+//! `data/replication.rs` measures asynchronous replication of the directory.
 //!
-//! After the first pass, 1 % of the directory's 8 KiB pages change at random. The last pass has to find and send all of these changes while the service is stopped.
+//! After the first pass, 1 % of the directory's 8 KiB pages change at random. The last pass has to find and
+//! send all of these changes while the service is stopped.
 
 mod dataset;
 mod replication;
@@ -205,7 +208,8 @@ fn wait_for_phase(node: &Node, phase: &str) -> Result<(u64, Duration)> {
     Ok((row["sent_bytes"].as_u64().context("no sent_bytes")?, took))
 }
 
-/// Waits for the service's `start`-th start (counted from 1), and returns the seconds since the preceding stop.
+/// Waits for the service's `start`-th start (counted from 1), and returns the seconds since the preceding
+/// stop.
 fn downtime_before_start(node: &Node, start: usize) -> Result<f64> {
     let (downtime, _) = wait::every(POLL_INTERVAL, "a start of the service", START_TIMEOUT, || {
         let text = sh(node, &format!("cat {DATA_DIR}/times"))?.stdout;

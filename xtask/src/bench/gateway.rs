@@ -1,5 +1,6 @@
-//! `cargo xtask bench gateway` and its options. The benchmark compares the gateway with HAProxy, nginx, Caddy and Traefik. It measures
-//! requests per CPU second, latency at half load, and memory. `gateway/workload.rs` defines the loads, and `gateway/report.rs` has the goals.
+//! `cargo xtask bench gateway` and its options. The benchmark compares the gateway with HAProxy, nginx, Caddy
+//! and Traefik. It measures requests per CPU second, latency at half load, and memory. `gateway/workload.rs`
+//! defines the loads, and `gateway/report.rs` has the goals.
 
 mod config;
 mod memory;

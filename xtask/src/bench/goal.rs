@@ -1,4 +1,5 @@
-//! Decides whether a measured ratio meets its goal. The benchmarks that compare Skep with other software use these pure functions.
+//! Decides whether a measured ratio meets its goal. The benchmarks that compare Skep with other software use
+//! these pure functions.
 
 use serde_json::{Value, json};
 

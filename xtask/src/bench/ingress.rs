@@ -1,4 +1,5 @@
-//! `cargo xtask bench ingress`: repeatedly kills the node that holds a floating IP, alternating between Skep and keepalived. Measures how long the address is unreachable, and which connections are lost.
+//! `cargo xtask bench ingress`: repeatedly kills the node that holds a floating IP, alternating between Skep
+//! and keepalived. Measures how long the address is unreachable, and which connections are lost.
 
 mod detection;
 mod keepalived;

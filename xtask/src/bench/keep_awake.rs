@@ -1,4 +1,5 @@
-//! Keeps CPUs from entering idle states. On a virtual machine, waking a CPU takes longer than sending a packet between containers, and the wake-up time varies a lot.
+//! Keeps CPUs from entering idle states. On a virtual machine, waking a CPU takes longer than sending a
+//! packet between containers, and the wake-up time varies a lot.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -1,5 +1,6 @@
-//! `cargo xtask bench net` and its options. The benchmark measures container traffic over Skep, over Docker's overlay network, and
-//! over a plain kernel bridge with VXLAN. `net/comparison.rs` lists the comparisons and their goals.
+//! `cargo xtask bench net` and its options. The benchmark measures container traffic over Skep, over Docker's
+//! overlay network, and over a plain kernel bridge with VXLAN. `net/comparison.rs` lists the comparisons and
+//! their goals.
 
 mod baseline;
 mod comparison;
@@ -158,7 +159,8 @@ fn measure(
     Ok(())
 }
 
-/// Runs one round of a comparison. Each workload runs on all candidates in quick succession, so background load affects them equally.
+/// Runs one round of a comparison. Each workload runs on all candidates in quick succession, so background
+/// load affects them equally.
 fn run_round(
     round: u32,
     comparison: &Comparison,

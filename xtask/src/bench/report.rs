@@ -1,4 +1,5 @@
-//! Writes a benchmark's report as tables and notes for people, and as machine-readable files in `target/bench/`.
+//! Writes a benchmark's report as tables and notes for people, and as machine-readable files in
+//! `target/bench/`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -23,7 +24,8 @@ impl Report {
         Report { paragraphs, files }
     }
 
-    /// Writes the files, and returns their paths. A smoke run has its own directory, so it overwrites no real results.
+    /// Writes the files, and returns their paths. A smoke run has its own directory, so it overwrites no real
+    /// results.
     pub fn write(&self, smoke: bool) -> Result<Vec<PathBuf>> {
         let directory = skep_tests::target_dir().join(if smoke { "bench/smoke" } else { "bench" });
         fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;

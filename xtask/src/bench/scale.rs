@@ -1,4 +1,6 @@
-//! `cargo xtask bench scale`: measures three managers with hundreds or thousands of lightweight nodes. The program in `tests/scale` takes the measurements. This file runs that program once for each size, and prints the results beside their goals. See `docs/contributing/scale.md`.
+//! `cargo xtask bench scale`: measures three managers with hundreds or thousands of lightweight nodes. The
+//! program in `tests/scale` takes the measurements. This file runs that program once for each size, and
+//! prints the results beside their goals. See `docs/contributing/scale.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,7 +35,8 @@ pub struct Options {
     /// How many services are updated each second.
     #[arg(long, default_value_t = UPDATES_PER_S, default_value_if("smoke", "true", "2"))]
     rate: u32,
-    /// Lets all processes use all cores. By default, the managers get one half of the cores and the nodes get the other half.
+    /// Lets all processes use all cores. By default, the managers get one half of the cores and the nodes get
+    /// the other half.
     #[arg(long)]
     unpinned: bool,
     /// Runs this build of `skep-scale` instead of a release build of these sources.
@@ -44,7 +47,8 @@ pub struct Options {
     smoke: bool,
 }
 
-/// One row of the table: a value from a run's results, optionally divided by a second value. Values are addressed by JSON pointers.
+/// One row of the table: a value from a run's results, optionally divided by a second value. Values are
+/// addressed by JSON pointers.
 struct Row {
     name: &'static str,
     pointer: &'static str,

@@ -1,5 +1,6 @@
-//! `cargo xtask bench small`: the memory and the idle CPU time of a manager and a worker in a swarm of 12 real nodes with 30
-//! stacks, for Docker Swarm and for Skep. Counts dockerd and the agent, but not containerd and the containers.
+//! `cargo xtask bench small`: the memory and the idle CPU time of a manager and a worker in a swarm of 12
+//! real nodes with 30 stacks, for Docker Swarm and for Skep. Counts dockerd and the agent, but not containerd
+//! and the containers.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Statistics for all benchmarks: percentiles, medians and their confidence intervals. Also estimates a benchmark's remaining time.
+//! Statistics for all benchmarks: percentiles, medians and their confidence intervals. Also estimates a
+//! benchmark's remaining time.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ pub struct Summary {
     pub max: f64,
 }
 
-/// Returns `None` for an empty slice. Uses the nearest-rank method: every percentile is a measured value, and p99 of fewer than a hundred values is the maximum.
+/// Returns `None` for an empty slice. Uses the nearest-rank method: every percentile is a measured value, and
+/// p99 of fewer than a hundred values is the maximum.
 pub fn summarize(values: &[f64]) -> Option<Summary> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -38,7 +40,8 @@ pub struct Median {
     pub high: f64,
 }
 
-/// Returns `None` for an empty slice. The interval is based on order statistics, so it assumes no distribution. With fewer than six values, it spans all of them.
+/// Returns `None` for an empty slice. The interval is based on order statistics, so it assumes no
+/// distribution. With fewer than six values, it spans all of them.
 pub fn median(values: &[f64]) -> Option<Median> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -53,7 +56,8 @@ pub fn median(values: &[f64]) -> Option<Median> {
     })
 }
 
-/// Returns how many values the interval may exclude at each end. This is the largest k with P(X <= k) <= 2.5 % for X ~ Binomial(`count`, 0.5), or 0 if there is no such k.
+/// Returns how many values the interval may exclude at each end. This is the largest k with P(X <= k) <= 2.5
+/// % for X ~ Binomial(`count`, 0.5), or 0 if there is no such k.
 fn trim_count(count: usize) -> usize {
     let mut probability = 0.5_f64.powi(i32::try_from(count).unwrap_or(i32::MAX));
     let mut sum = probability;

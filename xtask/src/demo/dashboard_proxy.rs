@@ -1,5 +1,6 @@
-//! Gives a browser access to the dashboard of a demo that was left running. The demo's nodes have their own network namespaces, so a
-//! helper process forwards a port of this machine to one node. The helper exits when that node ends.
+//! Gives a browser access to the dashboard of a demo that was left running. The demo's nodes have their own
+//! network namespaces, so a helper process forwards a port of this machine to one node. The helper exits when
+//! that node ends.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, copy};
@@ -17,7 +18,8 @@ use skep_tests::Node;
 const PORT: u16 = 2378;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Enables the dashboard, starts the proxy, and returns a link for a browser on this machine. `pid` is the node's init process.
+/// Enables the dashboard, starts the proxy, and returns a link for a browser on this machine. `pid` is the
+/// node's init process.
 pub fn open(node: &Node, pid: i32) -> Result<String> {
     node.skep(&["ui", "on", "--allow-changes"])?;
     let link = node.skep(&["ui", "--allow-changes"])?;

@@ -1,6 +1,6 @@
-//! The steps of `cargo xtask demo gateway`. The demo's service has Traefik labels, and every node serves it. The demo gets a
-//! certificate from a local ACME server. It then updates the service under load, and kills a node during downloads and WebSocket
-//! sessions.
+//! The steps of `cargo xtask demo gateway`. The demo's service has Traefik labels, and every node serves it.
+//! The demo gets a certificate from a local ACME server. It then updates the service under load, and kills a
+//! node during downloads and WebSocket sessions.
 
 use std::process::{Child, Stdio};
 use std::thread;

@@ -1,4 +1,5 @@
-//! The steps of `cargo xtask demo ingress`. The demo adds a floating IP, deploys services, and opens connections. It then kills the active node, restarts that node, and moves the address by hand.
+//! The steps of `cargo xtask demo ingress`. The demo adds a floating IP, deploys services, and opens
+//! connections. It then kills the active node, restarts that node, and moves the address by hand.
 
 mod sessions;
 
@@ -14,7 +15,8 @@ use super::runner::{DemoRunner, WAIT_TIMEOUT};
 use super::tour;
 
 const FLOATING_IP: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 100);
-/// The port of `web`, whose tasks avoid the active node. The next port belongs to `doomed`, whose only task runs on the active node.
+/// The port of `web`, whose tasks avoid the active node. The next port belongs to `doomed`, whose only task
+/// runs on the active node.
 const PORT: u16 = 8080;
 const DOOMED_PORT: u16 = 8081;
 const TRAFFIC_DURATION: Duration = Duration::from_secs(12);
@@ -231,7 +233,8 @@ fn move_address(demo: &DemoRunner<'_>) -> Result<String> {
     let node = other_than(demo, dead)?;
     swarm::wait_for_nodes(node, demo.cluster.nodes.len(), WAIT_TIMEOUT)?;
     let before = active_node(demo, node)?;
-    // Avoid the restarted node. If it came back quickly, it is still the preferred node and would get the address anyway.
+    // Avoid the restarted node. If it came back quickly, it is still the preferred node and would get the
+    // address anyway.
     let mut others = demo
         .cluster
         .nodes

@@ -1,4 +1,5 @@
-//! Prints the demo's commands and their output as a user would see them. At the end, prints a summary with timings.
+//! Prints the demo's commands and their output as a user would see them. At the end, prints a summary with
+//! timings.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -22,7 +23,8 @@ struct StepResult {
 
 pub struct DemoRunner<'a> {
     pub cluster: &'a Cluster,
-    /// A smoke run shares the machine with other tests, so a node may pause at any time. Lost requests then do not count as failures.
+    /// A smoke run shares the machine with other tests, so a node may pause at any time. Lost requests then
+    /// do not count as failures.
     pub is_smoke: bool,
     binary: PathBuf,
     steps: RefCell<Vec<StepResult>>,

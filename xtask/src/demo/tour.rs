@@ -1,5 +1,6 @@
-//! The steps of `cargo xtask demo`. The demo forms a swarm, deploys a service, and reaches it from outside and by name. It then kills
-//! a container and a node, and scales and removes the service. Each step is checked, and the first failure ends the demo.
+//! The steps of `cargo xtask demo`. The demo forms a swarm, deploys a service, and reaches it from outside
+//! and by name. It then kills a container and a node, and scales and removes the service. Each step is
+//! checked, and the first failure ends the demo.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

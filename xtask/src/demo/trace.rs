@@ -1,8 +1,9 @@
-//! `cargo xtask demo --trace`: works on a demo that was left running. It shows what the eBPF programs decide about each packet. See
-//! `ebpf/programs/src/bin/datapath/trace.rs` for what is logged.
+//! `cargo xtask demo --trace`: works on a demo that was left running. It shows what the eBPF programs decide
+//! about each packet. See `ebpf/programs/src/bin/datapath/trace.rs` for what is logged.
 //!
-//! The agents are not involved. The tracing programs are attached in place of the programs for `skep flows`. The node's own programs
-//! store their data about the current packet in maps, and the tracing programs read those maps.
+//! The agents are not involved. The tracing programs are attached in place of the programs for `skep flows`.
+//! The node's own programs store their data about the current packet in maps, and the tracing programs read
+//! those maps.
 
 use std::collections::BTreeMap;
 use std::fs;

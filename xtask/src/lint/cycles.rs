@@ -1,6 +1,8 @@
-//! Checks that a crate has no import cycles between files or between folders, so that it can be read from the bottom up.
+//! Checks that a crate has no import cycles between files or between folders, so that it can be read from the
+//! bottom up.
 //!
-//! File A imports file B if A names something that B defines. `mod child;`, re-exports and tests do not count.
+//! File A imports file B if A names something that B defines. `mod child;`, re-exports and tests do not
+//! count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -29,7 +31,8 @@ pub fn run(folder: &Path, files: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Turns the imports between files into imports between sibling folders. The file `foo.rs` belongs to the folder `foo/`.
+/// Turns the imports between files into imports between sibling folders. The file `foo.rs` belongs to the
+/// folder `foo/`.
 fn between_folders(imports: &Imports) -> Imports {
     let files: BTreeSet<&String> = imports
         .keys()

@@ -1,5 +1,5 @@
-//! Checks the direction of the dependencies between crates. Each crate belongs to a layer, and may depend only on crates of lower
-//! layers. ARCHITECTURE.md draws the layers.
+//! Checks the direction of the dependencies between crates. Each crate belongs to a layer, and may depend
+//! only on crates of lower layers. ARCHITECTURE.md draws the layers.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Reads the modules of one crate, and collects the names that each file uses. Then finds the file that defines each name.
+//! Reads the modules of one crate, and collects the names that each file uses. Then finds the file that
+//! defines each name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +35,8 @@ pub fn imports(root: &str, read: Read) -> Result<Imports> {
     Ok(imports)
 }
 
-/// The first segments of all paths in a crate, outside its tests. They include the names of the crates that it uses.
+/// The first segments of all paths in a crate, outside its tests. They include the names of the crates that
+/// it uses.
 pub fn path_roots(root: &str, read: Read) -> Result<BTreeSet<String>> {
     let modules = Modules::read(root, read)?;
     let paths = modules.0.values().flat_map(|module| {
@@ -107,7 +109,8 @@ impl Modules {
         Ok(())
     }
 
-    /// Resolves `path` in the module at `module_path`. Returns `None` for names of other crates. `in_progress` holds the lookups in progress, to detect cycles.
+    /// Resolves `path` in the module at `module_path`. Returns `None` for names of other crates.
+    /// `in_progress` holds the lookups in progress, to detect cycles.
     fn resolve(
         &self,
         module_path: &Path,
@@ -135,7 +138,8 @@ impl Modules {
         Some(Target::Module(module_path))
     }
 
-    /// Resolves one name. `is_prefix` means that more segments follow, so a module takes precedence over a function of the same name.
+    /// Resolves one name. `is_prefix` means that more segments follow, so a module takes precedence over a
+    /// function of the same name.
     fn lookup(
         &self,
         module_path: &Path,
@@ -207,7 +211,8 @@ impl Module {
             .extend(alias.or(path.last().cloned()).map(|alias| (alias, path)));
     }
 
-    /// Records a path that the code refers to. A single lowercase identifier is a variable, unless it is called.
+    /// Records a path that the code refers to. A single lowercase identifier is a variable, unless it is
+    /// called.
     fn add_path(&mut self, path: Path, is_called: bool) {
         if is_called || path.len() > 1 || path.iter().any(|name| name.starts_with(char::is_uppercase)) {
             self.referenced.insert(path);

@@ -1,5 +1,5 @@
-//! Checks that Skep still uses the ten packages that the project's owner chose. A package is used if code outside tests names one of
-//! its items. A line in a manifest is not enough.
+//! Checks that Skep still uses the ten packages that the project's owner chose. A package is used if code
+//! outside tests names one of its items. A line in a manifest is not enough.
 
 use anyhow::{Context, Result, ensure};
 

@@ -1,5 +1,5 @@
-//! Checks this project's own rules. Every file needs a header, `core/` folders must be pure, and only a few files may use `unsafe`. No
-//! file may contain `todo!` or a path on a developer's machine.
+//! Checks this project's own rules. Every file needs a header, `core/` folders must be pure, and only a few
+//! files may use `unsafe`. No file may contain `todo!` or a path on a developer's machine.
 
 use std::path::Path;
 
@@ -41,7 +41,8 @@ const FORBIDDEN: &[(&str, &str)] = &[
 /// This file is exempt, because it contains the forbidden patterns.
 const THIS_FILE: &str = "xtask/src/lint/tidy.rs";
 
-/// Files outside `ebpf/` that may use `unsafe`. Each makes a call that no crate wraps, or replaces functions of the C library for the simulation.
+/// Files outside `ebpf/` that may use `unsafe`. Each makes a call that no crate wraps, or replaces functions
+/// of the C library for the simulation.
 const UNSAFE_ALLOWED: &[&str] = &[
     "agent/network/src/io/async_fd.rs",
     "ingress/failover/src/io/priority.rs",

@@ -1,4 +1,5 @@
-//! Collects the licence texts of all third-party components of the program, for the package. The program itself lists these components (`skep licences`).
+//! Collects the licence texts of all third-party components of the program, for the package. The program
+//! itself lists these components (`skep licences`).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -166,7 +167,8 @@ fn standard_text(component: &Crate, licence: &str) -> Result<String> {
     })?))
 }
 
-/// Returns the notices of the standard library and its dependencies, which the compiler ships as an HTML page.
+/// Returns the notices of the standard library and its dependencies, which the compiler ships as an HTML
+/// page.
 fn standard_library() -> Result<String> {
     Ok(strip_html(&read_toolchain_doc("COPYRIGHT-library.html")?))
 }

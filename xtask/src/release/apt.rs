@@ -17,7 +17,8 @@ use crate::package::write;
 
 const SUITE: &str = "dists/stable";
 
-/// Builds the repository in `dir`. apt checks the signature of `InRelease`, which has the checksums of the package lists. The lists have the checksums of the packages.
+/// Builds the repository in `dir`. apt checks the signature of `InRelease`, which has the checksums of the
+/// package lists. The lists have the checksums of the packages.
 pub fn build_repository(dir: &Path, packages: &[PathBuf], key: &Key, time: Timestamp) -> Result<()> {
     for package in packages {
         tool::copy_into(package, &dir.join("pool"))?;

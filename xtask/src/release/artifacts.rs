@@ -1,4 +1,5 @@
-//! Builds all files of a release from a checkout of the release commit. `docs/contributing/release.md` lists the files.
+//! Builds all files of a release from a checkout of the release commit. `docs/contributing/release.md` lists
+//! the files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -66,7 +67,8 @@ impl ReleaseInputs<'_> {
         })
     }
 
-    /// Makes the downloads of one architecture. Returns the paths of the Debian package and of the rpm package.
+    /// Makes the downloads of one architecture. Returns the paths of the Debian package and of the rpm
+    /// package.
     fn build_packages(&self, program: &Program, downloads: &Path) -> Result<(PathBuf, PathBuf)> {
         let architecture = program.architecture;
         let version = self.version.to_string();

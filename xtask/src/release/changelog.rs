@@ -1,6 +1,7 @@
 //! Reads and rewrites the texts of `CHANGELOG.md` and of the Debian changelog, `packaging/changelog`.
 //!
-//! `CHANGELOG.md` has the section `## Unreleased`, followed by one section `## VERSION (DATE)` for each release, newest first.
+//! `CHANGELOG.md` has the section `## Unreleased`, followed by one section `## VERSION (DATE)` for each
+//! release, newest first.
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
@@ -57,8 +58,8 @@ pub fn add_release(changelog: &str, version: Version, time: Timestamp) -> Result
     Ok(changelog.replacen(&heading, &format!("{heading}\n## {version} ({date})\n"), 1))
 }
 
-/// Puts an entry for `version` at the top of the Debian changelog. An existing top entry for that version is replaced.
-/// `package.rs` fills in the maintainer.
+/// Puts an entry for `version` at the top of the Debian changelog. An existing top entry for that version is
+/// replaced. `package.rs` fills in the maintainer.
 pub fn add_debian_entry(changelog: &str, version: Version, time: Timestamp) -> String {
     let head = format!("skep ({version})");
     let older = if changelog.starts_with(&head) {

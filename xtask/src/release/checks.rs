@@ -71,7 +71,8 @@ fn check_new_release(version: Version, state: &RepoState) -> Vec<String> {
     reasons
 }
 
-/// Rebuilding the files of an existing tag needs no new test run. The version is checked, because the tag may have been set by hand.
+/// Rebuilding the files of an existing tag needs no new test run. The version is checked, because the tag may
+/// have been set by hand.
 fn check_rebuild(version: Version, commit: &str, state: &RepoState) -> Vec<String> {
     let tag = version.tag();
     if commit != state.head {

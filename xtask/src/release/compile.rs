@@ -1,4 +1,5 @@
-//! Compiles the program for a release. The compilers remap the build machine's directories to fixed names, so that the program does not depend on where it was built.
+//! Compiles the program for a release. The compilers remap the build machine's directories to fixed names, so
+//! that the program does not depend on where it was built.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,8 @@ use super::tool;
 use crate::architecture::Architecture;
 use crate::{build_ebpf, step};
 
-/// Builds the eBPF programs and the agent in the checkout `root`, and returns the path of the agent. `time` is in seconds since 1970.
+/// Builds the eBPF programs and the agent in the checkout `root`, and returns the path of the agent. `time`
+/// is in seconds since 1970.
 pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result<PathBuf> {
     let remaps = path_remaps(root)?;
     let flags = |option: &str| -> Vec<String> {
@@ -28,7 +30,8 @@ pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result
     let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep", "--release"]);
     architecture.configure_cargo(&mut cargo);
     if architecture.is_native() {
-        // With a target, the flags do not apply to build scripts and macros. Both architectures then share these.
+        // With a target, the flags do not apply to build scripts and macros. Both architectures then share
+        // these.
         cargo.args(["--target", &architecture.rust_target()]);
     }
     cargo
@@ -44,7 +47,8 @@ pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result
     Ok(target.join(architecture.rust_target()).join("release/skep"))
 }
 
-/// Returns each source directory with its remapped name. If several directories contain a file, the last one wins.
+/// Returns each source directory with its remapped name. If several directories contain a file, the last one
+/// wins.
 fn path_remaps(root: &Path) -> Result<Vec<(PathBuf, String)>> {
     let cargo = env::var_os("CARGO_HOME").map(PathBuf::from);
     let cargo = cargo.or_else(|| Some(env::home_dir()?.join(".cargo")));
@@ -58,7 +62,8 @@ fn path_remaps(root: &Path) -> Result<Vec<(PathBuf, String)>> {
             cargo.context("neither CARGO_HOME nor HOME is set")?,
             "/cargo".to_string(),
         ),
-        // rustc uses the first path for the standard library if rust-src is installed, and the second path otherwise.
+        // rustc uses the first path for the standard library if rust-src is installed, and the second path
+        // otherwise.
         (
             Path::new(&sysroot).join("lib/rustlib/src/rust"),
             format!("/rustc/{}", commit.context("rustc -vV names no commit")?),

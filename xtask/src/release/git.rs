@@ -1,4 +1,5 @@
-//! The git operations of a release: a temporary checkout for the release commit, and the final step, which sets the tag and moves the branch to that commit.
+//! The git operations of a release: a temporary checkout for the release commit, and the final step, which
+//! sets the tag and moves the branch to that commit.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -60,14 +61,17 @@ impl Git {
             .map(Some)
     }
 
-    /// The highest released version among the ancestors of the checked-out commit, without that commit itself.
+    /// The highest released version among the ancestors of the checked-out commit, without that commit
+    /// itself.
     pub fn previous_release(&self) -> Result<Option<Version>> {
         let tags = self.run(&["tag", "--list", "--merged", "HEAD", "--no-contains", "HEAD"])?;
         let versions = tags.lines().filter_map(|tag| tag.strip_prefix('v')?.parse().ok());
         Ok(versions.max())
     }
 
-    /// Checks `commit` out into `dir`, as a temporary detached working tree (git-worktree(1)). If a failed run has left a tree there, `target` and the unchanged files are kept, so that cargo can resume its build.
+    /// Checks `commit` out into `dir`, as a temporary detached working tree (git-worktree(1)). If a failed
+    /// run has left a tree there, `target` and the unchanged files are kept, so that cargo can resume its
+    /// build.
     pub fn checkout(&self, dir: &Path, commit: &str) -> Result<Git> {
         let checkout = Git::new(dir);
         let repository = |git: &Git| git.run(&["rev-parse", "--path-format=absolute", "--git-common-dir"]);

@@ -1,5 +1,5 @@
-//! Signs files with GnuPG. Every signature carries the time of the release commit, so signing the same file again gives the same
-//! bytes.
+//! Signs files with GnuPG. Every signature carries the time of the release commit, so signing the same file
+//! again gives the same bytes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,7 +18,8 @@ pub struct Key {
 }
 
 impl Key {
-    /// Finds the key by its fingerprint or email address. Makes a test signature, so that an unusable key is noticed before the long build.
+    /// Finds the key by its fingerprint or email address. Makes a test signature, so that an unusable key is
+    /// noticed before the long build.
     ///
     /// # Errors
     /// When `name` does not match exactly one secret key, or the key cannot sign at `time`.
@@ -27,7 +28,8 @@ impl Key {
             .with_context(|| {
                 format!("GnuPG has no secret key {name:?}; docs/contributing/release.md says how to make one")
             })?;
-        // The first `fpr` record after a `sec` record has the key's fingerprint in field 10 (doc/DETAILS of GnuPG).
+        // The first `fpr` record after a `sec` record has the key's fingerprint in field 10 (doc/DETAILS of
+        // GnuPG).
         let list = format!("\n{list}");
         let fingerprints: Vec<&str> = list
             .split("\nsec:")

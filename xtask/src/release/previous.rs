@@ -1,7 +1,8 @@
-//! Provides the Debian package of the previous release, from which `cargo xtask test machines` upgrades a swarm.
+//! Provides the Debian package of the previous release, from which `cargo xtask test machines` upgrades a
+//! swarm.
 //!
-//! The package is kept in `target/released`. A published package that somebody has put there is used as it is. A missing package is
-//! built from the release's tag, with the tag's own `cargo xtask package --debug`.
+//! The package is kept in `target/released`. A published package that somebody has put there is used as it
+//! is. A missing package is built from the release's tag, with the tag's own `cargo xtask package --debug`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -30,7 +31,8 @@ pub fn package() -> Result<Option<PathBuf>> {
     })
 }
 
-/// The old sources get a target folder of their own. In a shared folder, their programs would replace those under test.
+/// The old sources get a target folder of their own. In a shared folder, their programs would replace those
+/// under test.
 fn use_checkout<'a>(cargo: &'a mut Command, root: &Path) -> &'a mut Command {
     cargo
         .current_dir(root)

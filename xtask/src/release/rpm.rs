@@ -1,5 +1,5 @@
-//! Makes the signed rpm package from the files of the Debian package (`packaging/skep.spec`), and a signed repository for dnf as a
-//! plain folder.
+//! Makes the signed rpm package from the files of the Debian package (`packaging/skep.spec`), and a signed
+//! repository for dnf as a plain folder.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -62,7 +62,8 @@ pub fn build_package(
     Ok(package)
 }
 
-/// Makes the repository in `dir`. dnf checks the signature of `repomd.xml`, and the signature inside each package.
+/// Makes the repository in `dir`. dnf checks the signature of `repomd.xml`, and the signature inside each
+/// package.
 pub fn build_repository(dir: &Path, packages: &[PathBuf], key: &Key, time: Timestamp) -> Result<()> {
     let modified = UNIX_EPOCH + Duration::from_secs(time.as_second().try_into()?);
     for package in packages {

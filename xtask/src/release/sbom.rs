@@ -1,6 +1,8 @@
-//! Generates the software bill of materials (SBOM) in the format CycloneDX 1.5, <https://cyclonedx.org/docs/1.5/json/>.
+//! Generates the software bill of materials (SBOM) in the format CycloneDX 1.5,
+//! <https://cyclonedx.org/docs/1.5/json/>.
 //!
-//! The list of components comes from the program itself (`skep licences`). `cargo metadata` would also list crates that only tests and build scripts use. The checksums come from `Cargo.lock`.
+//! The list of components comes from the program itself (`skep licences`). `cargo metadata` would also list
+//! crates that only tests and build scripts use. The checksums come from `Cargo.lock`.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +22,12 @@ struct Dependency {
     source: String,
 }
 
-/// Returns the SBOM as JSON. `dependencies` is the output of `skep licences --output json`, and `lock` is the text of `Cargo.lock`.
+/// Returns the SBOM as JSON. `dependencies` is the output of `skep licences --output json`, and `lock` is the
+/// text of `Cargo.lock`.
 ///
 /// # Errors
-/// When the program contains a crate that `Cargo.lock` does not have. The program was then built from other sources.
+/// When the program contains a crate that `Cargo.lock` does not have. The program was then built from other
+/// sources.
 pub fn generate(dependencies: &str, lock: &str, version: Version, time: Timestamp) -> Result<String> {
     let dependencies: Vec<Dependency> =
         serde_json::from_str(dependencies).context("read the output of skep licences")?;

@@ -1,4 +1,5 @@
-//! Provides a throwaway signing key for tests, and the apt repository from which `cargo xtask test machines` installs Skep.
+//! Provides a throwaway signing key for tests, and the apt repository from which `cargo xtask test machines`
+//! installs Skep.
 
 use std::fs;
 use std::path::{Path, PathBuf};

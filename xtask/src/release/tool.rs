@@ -11,7 +11,8 @@ use skep_tests::command;
 /// Long enough to compress the program, or to type a passphrase.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Runs a program with a fixed language and time zone. Returns its standard output without surrounding white space.
+/// Runs a program with a fixed language and time zone. Returns its standard output without surrounding white
+/// space.
 ///
 /// # Errors
 /// When the program does not start, or fails. The error contains the program's output.

@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use anyhow::{Context, Error, Result};
 
-/// Major, minor and patch number. Suffixes such as `-rc.1` are refused, because Cargo, apt and rpm each spell them differently.
+/// Major, minor and patch number. Suffixes such as `-rc.1` are refused, because Cargo, apt and rpm each spell
+/// them differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version([u32; 3]);
 

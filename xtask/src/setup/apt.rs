@@ -11,7 +11,8 @@ use super::programs::in_path;
 use crate::step;
 
 const POLICY_PATH: &str = "/usr/sbin/policy-rc.d";
-/// Packages that would start a daemon at each boot. Each entry has the package, a program that shows that it is already installed, and its units.
+/// Packages that would start a daemon at each boot. Each entry has the package, a program that shows that it
+/// is already installed, and its units.
 const DAEMONS: [(&str, &str, &[&str]); 6] = [
     (
         "docker.io",

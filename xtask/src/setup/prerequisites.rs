@@ -20,9 +20,11 @@ pub struct Prerequisite {
 
 pub enum Source {
     Packages(&'static [&'static str]),
-    /// A program from crates.io that needs none of the packages. Holds its name, its version, and options for `cargo install`.
+    /// A program from crates.io that needs none of the packages. Holds its name, its version, and options for
+    /// `cargo install`.
     Crate(&'static str, &'static str, &'static [&'static str]),
-    /// A custom installer that depends on some of the packages. The text describes the method and its duration.
+    /// A custom installer that depends on some of the packages. The text describes the method and its
+    /// duration.
     Custom(&'static str, fn() -> Result<()>),
 }
 

@@ -17,7 +17,8 @@ pub const CARGO_DEB_VERSION: &str = "3.8.0";
 pub const CARGO_DENY_VERSION: &str = "0.20.2";
 pub const CARGO_NEXTEST_VERSION: &str = "0.9.143";
 
-/// Builds bpf-linker without optimisation, which takes a third of the time. LLVM does nearly all of the linker's work anyway.
+/// Builds bpf-linker without optimisation, which takes a third of the time. LLVM does nearly all of the
+/// linker's work anyway.
 pub fn install_linker() -> Result<()> {
     let arguments = [
         "install",
@@ -39,7 +40,8 @@ pub fn install_linker() -> Result<()> {
     step::compile("build bpf-linker", &mut command)
 }
 
-/// Installs a debug build without debug information. These tools run for seconds, and optimising them would take minutes.
+/// Installs a debug build without debug information. These tools run for seconds, and optimising them would
+/// take minutes.
 pub fn install_crate(name: &str, version: &str, options: &[&str]) -> Result<()> {
     let arguments = [
         "install",

@@ -17,7 +17,8 @@ pub enum Layer {
     Basics,
     /// A browser: the dashboard with fixed data, and real applications behind the gateway.
     Pages,
-    /// Network namespaces: the agent's netlink, nftables and Docker jobs. Also its orders at an ACME server, and a few simulated swarms.
+    /// Network namespaces: the agent's netlink, nftables and Docker jobs. Also its orders at an ACME server,
+    /// and a few simulated swarms.
     Node,
     /// Three nodes with dockerd, driven by the docker CLI.
     Cluster,
@@ -29,7 +30,8 @@ pub enum Layer {
     Topologies,
     /// A node with dockerd's own Swarm mode and one with Skep: the same scripts on both.
     Oracle,
-    /// Such nodes under overlapping faults, with clients. Runs one short seed. With --seed or --minutes, it is a search.
+    /// Such nodes under overlapping faults, with clients. Runs one short seed. With --seed or --minutes, it
+    /// is a search.
     Faults,
     /// Five such nodes and two, with floating IPs; nodes are killed.
     Ingress,
@@ -37,11 +39,13 @@ pub enum Layer {
     Machines,
     /// Every demo and every benchmark, at the smallest size.
     Smoke,
-    /// A search: whole swarms with faults, on a simulated clock and network. The layer `node` runs a few seeds.
+    /// A search: whole swarms with faults, on a simulated clock and network. The layer `node` runs a few
+    /// seeds.
     Simulation,
     /// A search: crashes and write errors on simulated disks. The layer `unit` runs its first seeds.
     Disks,
-    /// A search: random input for everything that reads what others send. The layers `unit` and `ebpf` run its first seeds.
+    /// A search: random input for everything that reads what others send. The layers `unit` and `ebpf` run
+    /// its first seeds.
     Fuzz,
 }
 
@@ -50,7 +54,8 @@ pub enum Layer {
 pub enum Job {
     /// nextest runs the targets that plain `cargo test` runs.
     Unit,
-    /// nextest runs the unit tests that plain `cargo test` ignores, because they need root or an installed program.
+    /// nextest runs the unit tests that plain `cargo test` ignores, because they need root or an installed
+    /// program.
     IgnoredUnit,
     /// nextest runs these test targets, with a process for each test.
     Isolated(&'static [&'static str]),
@@ -78,8 +83,9 @@ impl Job {
 /// Layers that run one after the other.
 pub type Lane = &'static [Layer];
 
-/// The order of the layers. The lanes of a stage run in parallel, because their tests mostly wait. `Unit` runs alone, because it fills
-/// all cores. `Ebpf` and `Smoke` come late in their lanes, because lint needs the CPU first in CI.
+/// The order of the layers. The lanes of a stage run in parallel, because their tests mostly wait. `Unit`
+/// runs alone, because it fills all cores. `Ebpf` and `Smoke` come late in their lanes, because lint needs
+/// the CPU first in CI.
 pub const STAGES: [&[Lane]; 3] = [
     &[&[Layer::Unit]],
     &[

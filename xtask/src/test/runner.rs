@@ -28,7 +28,8 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Runs lanes in parallel. The output of the first lane appears at once, and the output of the others when all have ended.
+    /// Runs lanes in parallel. The output of the first lane appears at once, and the output of the others
+    /// when all have ended.
     pub fn run_stage(&self, lanes: &[Vec<Layer>]) -> Result<Vec<Outcome>> {
         let Some((shown, logged)) = lanes.split_first() else {
             return Ok(Vec::new());
@@ -136,7 +137,8 @@ impl Runner {
     }
 }
 
-/// Always selects the whole workspace: another set of packages has other features, and would compile the dependencies again.
+/// Always selects the whole workspace: another set of packages has other features, and would compile the
+/// dependencies again.
 pub fn cargo_test(arguments: &[&str]) -> Command {
     step::cargo(&[&["test", "--locked", "--no-fail-fast", "--workspace"], arguments].concat())
 }

@@ -1,5 +1,6 @@
-//! Runs the tests that search for faults with seeds, for one seed or for a given time. The tests of a topic are the unit tests named
-//! `search_<topic>_<part>`. They read the variables that are set here in `tests/sim/src/search.rs`.
+//! Runs the tests that search for faults with seeds, for one seed or for a given time. The tests of a topic
+//! are the unit tests named `search_<topic>_<part>`. They read the variables that are set here in
+//! `tests/sim/src/search.rs`.
 
 use std::fs;
 use std::process::Command;
@@ -24,10 +25,12 @@ pub struct Options {
     /// For a search: runs only this seed. With --minutes: starts at this seed, and leaves the totals alone.
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// For a search: runs for this long, from the seed where the last run stopped. The totals are in target/searches.
+    /// For a search: runs for this long, from the seed where the last run stopped. The totals are in
+    /// target/searches.
     #[arg(long, value_name = "M")]
     minutes: Option<u64>,
-    /// For a search: plants this bug of tests/bugs (or `all`) in a copy of the tree, and fails unless the search finds it.
+    /// For a search: plants this bug of tests/bugs (or `all`) in a copy of the tree, and fails unless the
+    /// search finds it.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["part", "minutes"])]
     bug: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! The layer `smoke`: lists every demo and benchmark from xtask's own command line, so that a new one cannot be forgotten.
+//! The layer `smoke`: lists every demo and benchmark from xtask's own command line, so that a new one cannot
+//! be forgotten.
 
 use std::path::Path;
 use std::process::Command;

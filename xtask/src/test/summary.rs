@@ -1,4 +1,5 @@
-//! Formats the end of a test run: the slowest cluster tests, the time of each layer, skips and failures. Decides whether the run passed.
+//! Formats the end of a test run: the slowest cluster tests, the time of each layer, skips and failures.
+//! Decides whether the run passed.
 
 use std::cmp::Reverse;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! Downloads the distribution's cloud kernel for `cargo xtask vm`, and packs the files that the kernel needs to boot (initramfs).
+//! Downloads the distribution's cloud kernel for `cargo xtask vm`, and packs the files that the kernel needs
+//! to boot (initramfs).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,7 +33,8 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Returns the kernel in `package`, or else the newest cloud kernel that apt knows. The cloud kernel is downloaded only once, into `dir`.
+    /// Returns the kernel in `package`, or else the newest cloud kernel that apt knows. The cloud kernel is
+    /// downloaded only once, into `dir`.
     pub fn get(dir: &Path, architecture: Architecture, package: Option<&Path>) -> Result<Self> {
         // This package depends on the newest kernel.
         let newest = format!("linux-image-cloud-{}", architecture.debian_name());

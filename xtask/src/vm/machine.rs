@@ -18,7 +18,8 @@ const CPUS: &str = "2";
 const BEGIN_MARKER: &str = "skep-vm: begin";
 const END_MARKER: &str = "skep-vm: end ";
 
-/// The number of random packets for each eBPF program in a foreign guest. The usual number takes too long there.
+/// The number of random packets for each eBPF program in a foreign guest. The usual number takes too long
+/// there.
 const FOREIGN_PACKETS: u32 = 100_000;
 
 /// How the guest's processor runs.
@@ -26,20 +27,22 @@ const FOREIGN_PACKETS: u32 = 100_000;
 pub enum CpuMode {
     Kvm,
     Emulated,
-    /// Emulated, and the guest's clock counts 2 ns for each instruction (QEMU's `-icount`). So the timeouts of dockerd and of the tests
-    /// do not depend on how slow the emulation is.
+    /// Emulated, and the guest's clock counts 2 ns for each instruction (QEMU's `-icount`). So the timeouts
+    /// of dockerd and of the tests do not depend on how slow the emulation is.
     InstructionCounted,
 }
 
 /// A virtual machine that can be booted.
 pub struct Machine {
     pub kernel: Kernel,
-    /// The directory for the files of a run. A guest of another architecture also uses it as the tests' target directory.
+    /// The directory for the files of a run. A guest of another architecture also uses it as the tests'
+    /// target directory.
     pub dir: PathBuf,
     pub cpu_mode: CpuMode,
 }
 
-/// Boots the guest, runs the commands in order, and shows their output. `memory` is a size for qemu, such as `512M`.
+/// Boots the guest, runs the commands in order, and shows their output. `memory` is a size for qemu, such as
+/// `512M`.
 ///
 /// # Errors
 /// When the guest does not boot, or a command fails.
@@ -75,7 +78,8 @@ fn guest_script(machine: &Machine, commands: &[String]) -> Result<String> {
     ))
 }
 
-/// Exports the host's toolchain variables. Tests check whether their helpers are built, and another cargo or rustc would rebuild them.
+/// Exports the host's toolchain variables. Tests check whether their helpers are built, and another cargo or
+/// rustc would rebuild them.
 fn host_environment() -> String {
     let names = ["PATH", "HOME", "CARGO_HOME", "RUSTUP_HOME", "CARGO_TARGET_DIR"].into_iter();
     names

@@ -1,4 +1,5 @@
-//! The target `machines` of `cargo xtask vm`: prepares the test of a migration with Docker's routing mesh (`tests/tests/machines/migrate_routing_mesh.rs`). That mesh needs IPVS, which the cloud kernel has.
+//! The target `machines` of `cargo xtask vm`: prepares the test of a migration with Docker's routing mesh
+//! (`tests/tests/machines/migrate_routing_mesh.rs`). That mesh needs IPVS, which the cloud kernel has.
 
 use std::path::Path;
 
@@ -12,12 +13,14 @@ use crate::{package, step};
 
 /// The test machines are containers, and cannot load modules.
 const MODULES: &str = "ip_vs ip_vs_rr xt_ipvs br_netfilter vxlan tun";
-/// The namespace of Docker's mesh must forward packets, and inherits that setting from the guest's first namespace.
+/// The namespace of Docker's mesh must forward packets, and inherits that setting from the guest's first
+/// namespace.
 const ENABLE_FORWARDING: &str = "echo 1 >/proc/sys/net/ipv4/ip_forward";
 /// The factor by which the harness extends its timeouts in the guest.
 const TIMEOUT_FACTOR: u32 = 5;
 
-/// Builds on the host everything that would be slow in the guest. Returns the guest's command, which runs `tests` with a package of `program`.
+/// Builds on the host everything that would be slow in the guest. Returns the guest's command, which runs
+/// `tests` with a package of `program`.
 pub fn command(program: &Path, tests: &str) -> Result<String> {
     setup::run(Purpose::TEST_MACHINES, false)?;
     rootfs::make()?;

@@ -1,4 +1,5 @@
-//! Unpacks Debian's packages of a foreign architecture into a folder, which becomes the root of the guest of `cargo xtask vm`.
+//! Unpacks Debian's packages of a foreign architecture into a folder, which becomes the root of the guest of
+//! `cargo xtask vm`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ const RELEASE: &str = "bookworm";
 /// A shell, Docker, and the programs that the tests run.
 const PACKAGES: &str = "base-files,base-passwd,netbase,dash,coreutils,findutils,grep,sed,tar,hostname,mount,util-linux,procps,kmod,\
                         busybox-static,docker.io,iproute2,iptables,nftables,bpftool,curl";
-/// The packages are not configured, because their scripts cannot run on this machine. This script does the necessary part.
+/// The packages are not configured, because their scripts cannot run on this machine. This script does the
+/// necessary part.
 const SETUP_SCRIPT: &str = r#"
 mkdir -p dev mnt proc root run sys tmp var/lib
 rm -rf var/run

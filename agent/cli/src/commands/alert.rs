@@ -1,5 +1,6 @@
-//! Defines the options of `skep alert set`, `test`, `ls` and `off`, and prints the table of `ls`. The webhook address is stored as a
-//! secret (`agent/monitoring/src/alerts/core/webhook.rs`). `agent/monitoring/src/alerts/core/tracker.rs` decides when an alert is sent.
+//! Defines the options of `skep alert set`, `test`, `ls` and `off`, and prints the table of `ls`. The webhook
+//! address is stored as a secret (`agent/monitoring/src/alerts/core/webhook.rs`).
+//! `agent/monitoring/src/alerts/core/tracker.rs` decides when an alert is sent.
 
 use std::io::stdin;
 
@@ -25,7 +26,8 @@ use super::tables::table;
 pub enum AlertCommand {
     /// Send alerts to a URL, replacing any earlier one
     Set {
-        /// E.g. `https://hooks.slack.com/services/...`; '-' reads it from standard input, which keeps it out of the shell history
+        /// E.g. `https://hooks.slack.com/services/...`; '-' reads it from standard input, which keeps it out
+        /// of the shell history
         url: String,
         /// Send 'Authorization: Bearer SECRET' with each alert, for servers that want it
         #[arg(long)]

@@ -1,5 +1,6 @@
-//! `skep backup`: writes the swarm's state to an encrypted file, shows the key, and removes old backups from a folder.
-//! `control/orchestrator/src/backup.rs` defines the file's contents, and `restore.rs` restores a backup.
+//! `skep backup`: writes the swarm's state to an encrypted file, shows the key, and removes old backups from
+//! a folder. `control/orchestrator/src/backup.rs` defines the file's contents, and `restore.rs` restores a
+//! backup.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -33,9 +34,11 @@ pub struct Options {
 }
 
 /// # Errors
-/// This node is not a manager, the swarm has no leader, or the file cannot be written. Older backups are then left untouched.
+/// This node is not a manager, the swarm has no leader, or the file cannot be written. Older backups are then
+/// left untouched.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    // Create no key with `--keep`: nobody reads the output of a nightly backup, and backups are useless if nobody has seen their key.
+    // Create no key with `--keep`: nobody reads the output of a nightly backup, and backups are useless if
+    // nobody has seen their key.
     let create = options.keep.is_none();
     let KeyResponse { key, is_new } = skep_client::post("/skep/backup/key", &KeyRequest { create }).await?;
     let Some(destination) = options.file else {
@@ -133,7 +136,8 @@ fn check_replaceable(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes the oldest backups. Keeps `newest` even if the clock was set back, and ignores files that are not named like backups.
+/// Removes the oldest backups. Keeps `newest` even if the clock was set back, and ignores files that are not
+/// named like backups.
 fn prune(dir: &Path, newest: &Path, count: NonZeroUsize) -> anyhow::Result<()> {
     let listing = || format!("list {}", dir.display());
     let mut older = Vec::new();

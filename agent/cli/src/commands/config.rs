@@ -1,5 +1,5 @@
-//! `skep config`: shows the agent's settings, where each value comes from, and which values a restart will change. The command fails
-//! if the configuration file contains a mistake.
+//! `skep config`: shows the agent's settings, where each value comes from, and which values a restart will
+//! change. The command fails if the configuration file contains a mistake.
 
 use serde::Serialize;
 use skep_client::output::Format;
@@ -47,7 +47,8 @@ pub async fn run(format: Format) -> anyhow::Result<()> {
     file.map(|_| ())
 }
 
-/// The settings that a restart will change. Options and environment variables override the file, so they stay the same.
+/// The settings that a restart will change. Options and environment variables override the file, so they stay
+/// the same.
 fn changes(now: &[Setting], planned: Vec<Setting>) -> Vec<Setting> {
     let is_fixed = |setting: &Setting| matches!(setting.from, Source::Option(_) | Source::Environment(_));
     let stays = |next: &Setting| {

@@ -1,4 +1,5 @@
-//! `skep ui`: prints a link to the dashboard, with hints about certificates and SSH. `skep ui on` and `off` switch the dashboard on and off.
+//! `skep ui`: prints a link to the dashboard, with hints about certificates and SSH. `skep ui on` and `off`
+//! switch the dashboard on and off.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! `skep explain`: prints, node by node, why a task is pending or has failed, with advice. `control/orchestrator/src/explain.rs` has the texts.
+//! `skep explain`: prints, node by node, why a task is pending or has failed, with advice.
+//! `control/orchestrator/src/explain.rs` has the texts.
 
 use skep_client::escape;
 use skep_client::output::Output;

@@ -1,5 +1,5 @@
-//! `skep flows`: shows who talks to whom and which packets are dropped, as a table or line by line (`--follow`).
-//! `control/model/src/flow.rs` defines a flow.
+//! `skep flows`: shows who talks to whom and which packets are dropped, as a table or line by line
+//! (`--follow`). `control/model/src/flow.rs` defines a flow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

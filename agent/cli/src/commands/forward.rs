@@ -1,5 +1,5 @@
-//! `skep forward`: listens on local ports and forwards each connection to a task. `control/api/src/port_forward.rs` chooses the task and
-//! connects to it.
+//! `skep forward`: listens on local ports and forwards each connection to a task.
+//! `control/api/src/port_forward.rs` chooses the task and connects to it.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,9 +16,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Max connections being opened concurrently. The leader queues 16 messages per node, and each connect takes one.
+/// Max connections being opened concurrently. The leader queues 16 messages per node, and each connect takes
+/// one.
 const MAX_CONCURRENT_CONNECTS: usize = 6;
-/// Limits the open connections per port. Each uses two of the usual 1024 file descriptors. A client never evicts its own connections, because they may be a database pool.
+/// Limits the open connections per port. Each uses two of the usual 1024 file descriptors. A client never
+/// evicts its own connections, because they may be a database pool.
 const CONNECTION_LIMITS: Limits = Limits {
     max_total: 480,
     max_per_client: 400,

@@ -1,5 +1,6 @@
-//! `skep gateway on` and `off`. Defines the gateway's service: its ports, drain time and container restrictions. Also sets how long
-//! `on` waits. The gateway's settings are labels of that service (`skep.gateway.*`).
+//! `skep gateway on` and `off`. Defines the gateway's service: its ports, drain time and container
+//! restrictions. Also sets how long `on` waits. The gateway's settings are labels of that service
+//! (`skep.gateway.*`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -84,19 +85,22 @@ pub struct OnOptions {
     /// Port for HTTPS [default: 443]
     #[arg(long, value_name = "PORT")]
     https: Option<u16>,
-    /// Placement constraint that a node must meet to run a gateway, e.g. node.labels.edge==yes; may be repeated
+    /// Placement constraint that a node must meet to run a gateway, e.g. node.labels.edge==yes; may be
+    /// repeated
     #[arg(long, value_name = "CONSTRAINT")]
     nodes: Vec<String>,
     /// Order certificates, and give the server this address for its warnings
     #[arg(long, value_name = "ADDRESS")]
     email: Option<String>,
-    /// Where certificates are ordered: on (Let's Encrypt), staging, off, or the address of a server's directory
+    /// Where certificates are ordered: on (Let's Encrypt), staging, off, or the address of a server's
+    /// directory
     #[arg(long, value_name = "SERVER")]
     acme: Option<String>,
     /// Serve only services whose label traefik.constraint-label has this value
     #[arg(long, value_name = "VALUE")]
     constraint: Option<String>,
-    /// Serve only services with the label traefik.enable=true or skep.http.*. With --strict=false, the default of a new gateway, a label that names a router is enough
+    /// Serve only services with the label traefik.enable=true or skep.http.*. With --strict=false, the
+    /// default of a new gateway, a label that names a router is enough
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     strict: Option<bool>,
     /// Discard the settings and middlewares from before 'skep gateway off'

@@ -1,5 +1,5 @@
-//! Implements `skep ingress` with its subcommands `ls`, `move`, `allow`, `ipv6` and `address`. Sets how long `move` waits for the target node
-//! to take over the floating IP. The table columns are in `tables.rs`.
+//! Implements `skep ingress` with its subcommands `ls`, `move`, `allow`, `ipv6` and `address`. Sets how long
+//! `move` waits for the target node to take over the floating IP. The table columns are in `tables.rs`.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use skep_model::api::ingress::{
 
 use super::tables;
 
-/// How long the target node may take to hold the address. It must first have been seen alive for a few seconds.
+/// How long the target node may take to hold the address. It must first have been seen alive for a few
+/// seconds.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a cloud provider may take after that.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,7 +48,8 @@ pub enum IngressCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Show or set whether published ports accept IPv6 clients. A service's label skep.ingress.ipv6 takes precedence
+    /// Show or set whether published ports accept IPv6 clients. A service's label skep.ingress.ipv6 takes
+    /// precedence
     Ipv6 {
         /// The new default for all services. No task restarts
         #[arg(value_parser = ["on", "off"])]
@@ -69,11 +71,12 @@ pub enum AddressCommand {
         /// With prefix length, e.g. 192.168.50.100/24 or 2001:db8::100/64
         #[arg(value_name = "ADDRESS/PREFIX")]
         address: String,
-        /// Interface that carries it on every node; by default the one in the same network, or else that of the default route (public
-        /// addresses) or of the data path
+        /// Interface that carries it on every node; by default the one in the same network, or else that of
+        /// the default route (public addresses) or of the data path
         #[arg(long)]
         interface: Option<String>,
-        /// Placement constraint that a node must meet to hold it, e.g. node.labels.edge==true; may be repeated
+        /// Placement constraint that a node must meet to hold it, e.g. node.labels.edge==true; may be
+        /// repeated
         #[arg(long, value_name = "CONSTRAINT")]
         nodes: Vec<String>,
     },
@@ -219,7 +222,8 @@ async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()
     Ok(())
 }
 
-/// The previous active node carries the traffic until the provider has moved the address, so it must not be shut down earlier.
+/// The previous active node carries the traffic until the provider has moved the address, so it must not be
+/// shut down earlier.
 async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
     loop {

@@ -1,4 +1,5 @@
-//! `skep manuals`: generates the package's man pages and shell completions from the same definitions as `--help`.
+//! `skep manuals`: generates the package's man pages and shell completions from the same definitions as
+//! `--help`.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! `skep metrics on` and `off`. Waits a limited time for the change to take effect on this node, and prints where to find the metrics.
-//! `agent/monitoring/src/metrics.rs` serves the metrics.
+//! `skep metrics on` and `off`. Waits a limited time for the change to take effect on this node, and prints
+//! where to find the metrics. `agent/monitoring/src/metrics.rs` serves the metrics.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ pub enum MetricsCommand {
         /// Port, or address and port, on every node. It must be free there [default: 0.0.0.0:7946]
         #[arg(long, value_name = "[ADDR:]PORT")]
         listen: Option<String>,
-        /// Who may read them besides the swarm itself: comma-separated networks, or all [default: private addresses]
+        /// Who may read them besides the swarm itself: comma-separated networks, or all [default: private
+        /// addresses]
         #[arg(long, value_name = "NETWORKS")]
         allow: Option<String>,
     },

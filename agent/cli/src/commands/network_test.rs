@@ -1,5 +1,6 @@
-//! `skep test network`: starts a container on every node, and tests all kinds of connections between them within a time limit. It then
-//! prints the failures and cleans up. The containers run `network_test/peer.rs`, and `network_test/report.rs` formats the results.
+//! `skep test network`: starts a container on every node, and tests all kinds of connections between them
+//! within a time limit. It then prints the failures and cleans up. The containers run `network_test/peer.rs`,
+//! and `network_test/report.rs` formats the results.
 
 pub mod peer;
 mod report;
@@ -28,7 +29,8 @@ use super::objects::{Node, Task};
 
 /// How long to wait for the results of all containers.
 const RESULTS_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long to wait for the hosts to diagnose a failure. They test the network to their neighbours four times a minute.
+/// How long to wait for the hosts to diagnose a failure. They test the network to their neighbours four times
+/// a minute.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the removal of the test's services and networks may take.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -36,8 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub enum TestCommand {
-    /// Test the network between all nodes, and say what does not work: overlay networks, encrypted ones, names, virtual IPs, published
-    /// ports, client addresses and egress. Takes up to a minute, on a manager
+    /// Test the network between all nodes, and say what does not work: overlay networks, encrypted ones,
+    /// names, virtual IPs, published ports, client addresses and egress. Takes up to a minute, on a manager
     Network {
         /// Also connect from every node's container to this TCP server, such as example.com:443
         #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
@@ -153,7 +155,8 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
     Ok(results)
 }
 
-/// Creates a network and a service, both called `name`. The containers need `ipv6` if the nodes have IPv6 addresses.
+/// Creates a network and a service, both called `name`. The containers need `ipv6` if the nodes have IPv6
+/// addresses.
 async fn start(
     name: &str,
     options: Value,
@@ -253,7 +256,8 @@ async fn read_reports() -> anyhow::Result<Vec<PeerReport>> {
     Ok(reports)
 }
 
-/// Splits Docker's multiplexed log stream into lines. Each frame has an 8-byte header that ends with its length.
+/// Splits Docker's multiplexed log stream into lines. Each frame has an 8-byte header that ends with its
+/// length.
 fn log_lines(mut log: &[u8]) -> Vec<Vec<u8>> {
     let mut text = Vec::new();
     while let Some((header, rest)) = log.split_first_chunk::<8>() {

@@ -1,4 +1,5 @@
-//! `skep stack export`: prints a stack file for what runs. The translation is in `agent/migrate/src/core/export.rs`.
+//! `skep stack export`: prints a stack file for what runs. The translation is in
+//! `agent/migrate/src/core/export.rs`.
 
 use anyhow::Context;
 use clap::Subcommand;

@@ -1,5 +1,6 @@
-//! `skep status`: summarises the swarm's health on one screen, with each problem and its remedy. Sets the line limit, and chooses the
-//! extra rows that `--all` shows. The values come from `agent/node/src/daemon/endpoints.rs`.
+//! `skep status`: summarises the swarm's health on one screen, with each problem and its remedy. Sets the
+//! line limit, and chooses the extra rows that `--all` shows. The values come from
+//! `agent/node/src/daemon/endpoints.rs`.
 
 use std::path::{Path, PathBuf};
 
@@ -41,7 +42,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     })
 }
 
-/// Replaces a connection error with a better one if the Engine is in Swarm mode, because the agent serves no API then.
+/// Replaces a connection error with a better one if the Engine is in Swarm mode, because the agent serves no
+/// API then.
 async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
     let socket = docker_socket::engine_socket(engine);
     let engine = Engine::new(socket.clone());

@@ -1,5 +1,6 @@
-//! `skep swarm encrypt` sets whether all overlay networks are encrypted. `skep net rekey` replaces the WireGuard keys, and waits a
-//! limited time until every node uses them. The commands for join tokens are in `token.rs`.
+//! `skep swarm encrypt` sets whether all overlay networks are encrypted. `skep net rekey` replaces the
+//! WireGuard keys, and waits a limited time until every node uses them. The commands for join tokens are in
+//! `token.rs`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! `skep swarm token`: creates, lists and revokes join tokens that expire (`--expires`) or work for a limited number of nodes
-//! (`--uses`). `control/api/src/join_tokens.rs` validates the values.
+//! `skep swarm token`: creates, lists and revokes join tokens that expire (`--expires`) or work for a limited
+//! number of nodes (`--uses`). `control/api/src/join_tokens.rs` validates the values.
 
 use clap::Subcommand;
 use serde::de::IgnoredAny;

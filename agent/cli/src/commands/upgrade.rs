@@ -1,4 +1,5 @@
-//! `skep upgrade status` and `finish`. They print the swarm's feature level and the nodes that need a newer Skep. `control/manager/src/leader/upgrade.rs` raises the level automatically.
+//! `skep upgrade status` and `finish`. They print the swarm's feature level and the nodes that need a newer
+//! Skep. `control/manager/src/leader/upgrade.rs` raises the level automatically.
 
 use clap::Subcommand;
 use skep_host::say;
@@ -8,7 +9,8 @@ use skep_model::api::upgrade::UpgradeStatus;
 pub enum UpgradeCommand {
     /// Show the swarm's feature level, and the newest level that each node knows
     Status,
-    /// Raise the swarm to the newest feature level, once every node has the new version. After that, no node can go back to the old one
+    /// Raise the swarm to the newest feature level, once every node has the new version. After that, no node
+    /// can go back to the old one
     Finish,
 }
 

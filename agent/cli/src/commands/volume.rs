@@ -1,4 +1,5 @@
-//! `skep volume`: lists, inspects, moves, copies, saves, restores and removes volumes on all nodes. `docker volume` covers only one node.
+//! `skep volume`: lists, inspects, moves, copies, saves, restores and removes volumes on all nodes.
+//! `docker volume` covers only one node.
 
 mod backups;
 mod choose;
@@ -29,18 +30,21 @@ use super::tables::{join_or, render_table};
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// List the volumes of all nodes: their sizes, their services, the age of their copies and backups, and why they have none or cannot be moved
+    /// List the volumes of all nodes: their sizes, their services, the age of their copies and backups, and
+    /// why they have none or cannot be moved
     Ls(Output),
     /// Describe a volume as Docker does, on each node that has one of this name
     Inspect { volume: String },
-    /// Remove a volume with its data. Unlike after `docker volume rm`, its backups are not restored automatically
+    /// Remove a volume with its data. Unlike after `docker volume rm`, its backups are not restored
+    /// automatically
     Rm {
         volume: String,
         /// Name or id of the node; needed if several have a volume of this name
         #[arg(long)]
         node: Option<String>,
     },
-    /// Move a volume and its tasks to another node, or move all volumes off a node. The tasks stop only while the last changes are copied
+    /// Move a volume and its tasks to another node, or move all volumes off a node. The tasks stop only while
+    /// the last changes are copied
     Move(moves::MoveOptions),
     /// List the current and the recent moves
     Moves(Output),
@@ -54,11 +58,13 @@ pub enum VolumeCommand {
     },
     /// Choose the data for a volume whose tasks wait: that of a node, the copy, a backup, or none
     Choose(choose::ChooseOptions),
-    /// Forget where a volume is and which backups it has, so that services get a new volume of that name. No data is removed
+    /// Forget where a volume is and which backups it has, so that services get a new volume of that name. No
+    /// data is removed
     Forget { volume: String },
     /// Keep a copy of each volume on another node, or show the copies
     Replication(replication::ReplicationOptions),
-    /// Start the tasks of a node that is down on the nodes that have the copies of their volumes. The newest writes are lost
+    /// Start the tasks of a node that is down on the nodes that have the copies of their volumes. The newest
+    /// writes are lost
     Failover(replication::FailoverOptions),
     /// Get the data out of a copy that this host has, when its swarm is lost
     Unpack(unpack::UnpackOptions),
@@ -81,7 +87,8 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Replace a volume's data with a backup or an earlier copy, and restart its tasks. The present data is kept under a new name
+    /// Replace a volume's data with a backup or an earlier copy, and restart its tasks. The present data is
+    /// kept under a new name
     Restore {
         #[command(flatten)]
         which: backups::VolumeSelector,
@@ -94,7 +101,8 @@ pub enum VolumeCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Check a backup: start the service's image on a copy of it, without a network. The service is not touched
+    /// Check a backup: start the service's image on a copy of it, without a network. The service is not
+    /// touched
     Test {
         #[command(flatten)]
         which: backups::VolumeSelector,

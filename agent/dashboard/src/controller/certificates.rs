@@ -1,5 +1,5 @@
-//! Lets the web UI use the gateway's certificates, because browsers accept most of them without a warning. Also chooses a host name
-//! for links to the UI. That name must resolve to a manager.
+//! Lets the web UI use the gateway's certificates, because browsers accept most of them without a warning.
+//! Also chooses a host name for links to the UI. That name must resolve to a manager.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -26,7 +26,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of names that are looked up.
 const MAX_LOOKUPS: usize = 50;
 
-/// Returns a resolver that looks up the certificate at each handshake. So renewed certificates are used at once, and nothing runs while nobody opens the dashboard.
+/// Returns a resolver that looks up the certificate at each handshake. So renewed certificates are used at
+/// once, and nothing runs while nobody opens the dashboard.
 pub fn resolver(states: watch::Receiver<Arc<ClusterState>>, clock: Clock) -> CertificateLookup {
     let cache = Mutex::new(ParseCache::new());
     Arc::new(move |name| {
@@ -62,7 +63,8 @@ fn valid_certificates(
         .collect()
 }
 
-/// Returns the first name in a valid certificate that resolves to the dashboard. `listen` is the address on which managers serve it.
+/// Returns the first name in a valid certificate that resolves to the dashboard. `listen` is the address on
+/// which managers serve it.
 pub async fn host_name(state: &ClusterState, listen: SocketAddr, now: i64) -> Option<String> {
     let names = candidates(state, now);
     let addresses = manager_addresses(state, listen.ip());

@@ -1,5 +1,5 @@
-//! The allow list of API requests that the dashboard may send. The list deliberately excludes join tokens (`/swarm`), unlock keys,
-//! secrets, `exec` and the files of containers.
+//! The allow list of API requests that the dashboard may send. The list deliberately excludes join tokens
+//! (`/swarm`), unlock keys, secrets, `exec` and the files of containers.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -25,7 +25,8 @@ pub enum AccessError {
     ReadOnly,
 }
 
-/// Checks a request against the allow list. `path` is the part after `/api`, and `query` is the raw query string.
+/// Checks a request against the allow list. `path` is the part after `/api`, and `query` is the raw query
+/// string.
 ///
 /// # Errors
 /// Fails if the request is not allowed.
@@ -75,7 +76,8 @@ fn parse_update(service: &str, query: &str) -> Option<UpdateRequest> {
     })
 }
 
-/// Restricts an events query to swarm events. Container events would reveal the commands that were run in this node's containers.
+/// Restricts an events query to swarm events. Container events would reveal the commands that were run in
+/// this node's containers.
 fn swarm_events_query(query: &str) -> String {
     let is_time = |pair: &&str| ["since=", "until="].iter().any(|key| pair.starts_with(key));
     let times = query.split('&').filter(is_time).map(String::from);

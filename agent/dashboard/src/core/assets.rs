@@ -10,7 +10,8 @@ pub struct Asset {
     pub content: &'static [u8],
 }
 
-/// Returns the file for `path`, which begins with a slash. Each swarm object has a path below `/view/`, and all these paths map to the index page.
+/// Returns the file for `path`, which begins with a slash. Each swarm object has a path below `/view/`, and
+/// all these paths map to the index page.
 pub fn find_asset(path: &str) -> Option<Asset> {
     let name = match path.trim_start_matches('/') {
         "" | "view" => INDEX,

@@ -1,11 +1,14 @@
-//! Redacts possibly secret values in API responses before the dashboard gets them. Commands, arguments and health checks are redacted completely. Environment variables, labels and driver options keep their names, but lose their values. A container spec keeps only the fields listed here.
+//! Redacts possibly secret values in API responses before the dashboard gets them. Commands, arguments and
+//! health checks are redacted completely. Environment variables, labels and driver options keep their names,
+//! but lose their values. A container spec keeps only the fields listed here.
 
 use serde_json::Value;
 
 /// The placeholder for a redacted value.
 pub const REDACTED: &str = "(hidden)";
 
-/// The fields of a `ContainerSpec` that are not redacted. Labels and options inside them are still redacted, as everywhere else.
+/// The fields of a `ContainerSpec` that are not redacted. Labels and options inside them are still redacted,
+/// as everywhere else.
 const VISIBLE_CONTAINER_FIELDS: [&str; 16] = [
     "CapabilityAdd",
     "CapabilityDrop",

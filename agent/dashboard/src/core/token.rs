@@ -1,5 +1,6 @@
-//! Access tokens for the dashboard. `skep ui` prints a link with a token after the `#`, and the browser sends the token with each
-//! request. A token states its expiry time and whether it allows changes. Tokens are signed, and not stored anywhere.
+//! Access tokens for the dashboard. `skep ui` prints a link with a token after the `#`, and the browser sends
+//! the token with each request. A token states its expiry time and whether it allows changes. Tokens are
+//! signed, and not stored anywhere.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,6 +1,7 @@
-//! Limits how the dashboard may change a service. The page may set the number of tasks, set the image's tag or digest, and force an
-//! update. The page sends the whole spec, but the server ignores all other parts of that spec. So a link with write access cannot add
-//! a mount or switch to another image. This matters because either change would expose the hosts or the service's secrets.
+//! Limits how the dashboard may change a service. The page may set the number of tasks, set the image's tag
+//! or digest, and force an update. The page sends the whole spec, but the server ignores all other parts of
+//! that spec. So a link with write access cannot add a mount or switch to another image. This matters because
+//! either change would expose the hosts or the service's secrets.
 
 use serde_json::Value;
 
@@ -58,10 +59,12 @@ pub enum UpdateError {
     Rollback,
 }
 
-/// Returns the service's spec with the requested changes. The browser derived `requested` from a spec that `redact.rs` had redacted.
+/// Returns the service's spec with the requested changes. The browser derived `requested` from a spec that
+/// `redact.rs` had redacted.
 ///
 /// # Errors
-/// Fails if the version is outdated, or if the request would change anything that the dashboard may not change.
+/// Fails if the version is outdated, or if the request would change anything that the dashboard may not
+/// change.
 pub fn apply_update(
     service: &Value,
     requested: &Value,
@@ -72,7 +75,8 @@ pub fn apply_update(
     }
     let spec = &service["Spec"];
     let previous = &service["PreviousSpec"];
-    // The previous spec may have a mount or a secret that was removed on purpose. If there is no previous spec, the API rejects the rollback.
+    // The previous spec may have a mount or a secret that was removed on purpose. If there is no previous
+    // spec, the API rejects the rollback.
     if request.is_rollback && !previous.is_null() {
         let rest = |spec| without(&without(spec, &EDITABLE_FIELDS), &IMAGE_DEPENDENT_FIELDS);
         if rest(previous) != rest(spec) || repository(previous) != repository(spec) {
@@ -129,7 +133,8 @@ fn without(spec: &Value, pointers: &[&str]) -> Value {
     rest
 }
 
-/// Sets a field, or removes it if `value` is null. Does nothing if the parent object is missing: for example, a global service has no replica count.
+/// Sets a field, or removes it if `value` is null. Does nothing if the parent object is missing: for example,
+/// a global service has no replica count.
 fn set_field(spec: &mut Value, pointer: &str, value: Value) {
     let Some((parent, name)) = pointer.rsplit_once('/') else {
         return;

@@ -1,4 +1,5 @@
-//! Sends requests to this node's API. A streamed response ends when the browser disconnects or the browser's session ends.
+//! Sends requests to this node's API. A streamed response ends when the browser disconnects or the browser's
+//! session ends.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +21,8 @@ pub struct ResponseBody {
     deadline: Pin<Box<Sleep>>,
 }
 
-/// Sends a request. `session` is the remaining time of the browser's session. The response body ends after that time.
+/// Sends a request. `session` is the remaining time of the browser's session. The response body ends after
+/// that time.
 pub async fn call_api(
     socket: &Path,
     request: Request<Full<Bytes>>,

@@ -134,7 +134,8 @@ fn unauthorized(error: TokenError) -> HttpError {
     http_error(StatusCode::UNAUTHORIZED, error)
 }
 
-/// Returns what the bearer token allows. The token is not a cookie, because browsers send cookies to all ports of a host, including those of services.
+/// Returns what the bearer token allows. The token is not a cookie, because browsers send cookies to all
+/// ports of a host, including those of services.
 fn authenticate(server: &Server, headers: &HeaderMap) -> Result<Grant, HttpError> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = header.and_then(|value| value.strip_prefix("Bearer "));

@@ -1,5 +1,5 @@
-//! Limits the number and lifetime of connections to the dashboard. A connection without a valid token is closed after a few seconds.
-//! A connection without a valid token can never evict a connection that has one.
+//! Limits the number and lifetime of connections to the dashboard. A connection without a valid token is
+//! closed after a few seconds. A connection without a valid token can never evict a connection that has one.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ const CONNECTION_LIMITS: Limits = Limits {
     max_per_client: 64,
     grace: Duration::ZERO,
 };
-/// How long a connection may stay open without a valid token. A browser loads the dashboard's files before it sends a token.
+/// How long a connection may stay open without a valid token. A browser loads the dashboard's files before it
+/// sends a token.
 pub const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Limits the number of connections.

@@ -1,4 +1,5 @@
-//! Tests which certificate a browser gets, and which connections stay open. The tests use real TLS handshakes.
+//! Tests which certificate a browser gets, and which connections stay open. The tests use real TLS
+//! handshakes.
 
 use std::net::Ipv4Addr;
 

@@ -1,13 +1,16 @@
-//! Selects the standalone containers (`docker run --restart`) that Docker could not start while Skep's network was down.
-//! `agent/node/src/member/autostart.rs` decides when to look for these containers, and starts them.
+//! Selects the standalone containers (`docker run --restart`) that Docker could not start while Skep's
+//! network was down. `agent/node/src/member/autostart.rs` decides when to look for these containers, and
+//! starts them.
 //!
-//! Docker tries only once to restart a container. If that attempt fails, Docker records nothing but the error text.
+//! Docker tries only once to restart a container. If that attempt fails, Docker records nothing but the error
+//! text.
 
 /// The prefix of the driver's error, and of every other message, about a node without a data plane.
 pub const NOT_UP: &str = "the network of this node is not up";
 /// The driver's error when the data plane exists but does not work yet.
 pub const NOT_APPLIED: &str = "the data plane did not take the endpoint";
-/// Substrings of Docker's errors while the agent was down: Docker did not find the driver, or could not connect to its socket.
+/// Substrings of Docker's errors while the agent was down: Docker did not find the driver, or could not
+/// connect to its socket.
 const AGENT_DOWN_ERRORS: [&str; 2] = ["plugin \"skep\" not found", "/skep.sock"];
 
 /// A container that has run before and does not run now.

@@ -1,11 +1,14 @@
-//! The JSON requests and responses between Docker and Skep's network driver, in libnetwork's remote driver protocol (moby libnetwork/drivers/remote/api/api.go). `agent/network/src/core/records.rs` and `agent/network/src/driver.rs` build the responses.
+//! The JSON requests and responses between Docker and Skep's network driver, in libnetwork's remote driver
+//! protocol (moby libnetwork/drivers/remote/api/api.go). `agent/network/src/core/records.rs` and
+//! `agent/network/src/driver.rs` build the responses.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The driver option that holds an overlay's swarm id. Skep sets the option on the local Docker network for that overlay.
+/// The driver option that holds an overlay's swarm id. Skep sets the option on the local Docker network for
+/// that overlay.
 pub const NETWORK_ID_OPTION: &str = "com.docker.skep.network";
 
 /// The driver option that holds the overlay's VNI.
@@ -100,7 +103,8 @@ pub struct CreateEndpoint {
     pub options: Option<Map<String, Value>>,
 }
 
-/// An endpoint's addresses. Docker sets some in its request. The driver's response may set only the fields that Docker left empty.
+/// An endpoint's addresses. Docker sets some in its request. The driver's response may set only the fields
+/// that Docker left empty.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Interface {
@@ -134,7 +138,8 @@ pub struct Join {
 #[serde(rename_all = "PascalCase")]
 pub struct JoinResponse {
     pub interface_name: InterfaceName,
-    /// If this is empty, Docker attaches the container to docker_gwbridge, and replies to outside clients leave through that bridge.
+    /// If this is empty, Docker attaches the container to docker_gwbridge, and replies to outside clients
+    /// leave through that bridge.
     pub gateway: String,
     pub static_routes: Vec<StaticRoute>,
     /// Keeps Docker from adding docker_gwbridge even if there is no gateway.

@@ -1,5 +1,6 @@
-//! Turns a task's secrets and configs into files, each with its path in the container, owner, mode and content. Expands templates, and
-//! fails if a template is wrong or a secret or config is missing. `task_files.rs` writes the files.
+//! Turns a task's secrets and configs into files, each with its path in the container, owner, mode and
+//! content. Expands templates, and fails if a template is wrong or a secret or config is missing.
+//! `task_files.rs` writes the files.
 
 use bytes::Bytes;
 use skep_model::desired::DesiredState;
@@ -122,7 +123,9 @@ fn target_path(kind: PayloadKind, file: &FileTarget) -> String {
     }
 }
 
-/// The `secret`, `config` and `env` template functions. A template can read only its own task's secrets and configs, by their target names. Templates in environment variables are expanded; those in nested secrets and configs are not.
+/// The `secret`, `config` and `env` template functions. A template can read only its own task's secrets and
+/// configs, by their target names. Templates in environment variables are expanded; those in nested secrets
+/// and configs are not.
 struct TemplateFunctions<'a> {
     spec: &'a ContainerSpec,
     desired: &'a DesiredState,

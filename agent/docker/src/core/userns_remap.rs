@@ -1,5 +1,5 @@
-//! Finds the host user and group that a container's root maps to. With Docker's `userns-remap`, that user is not the host's root, so
-//! the files that the agent creates for a task need different owners.
+//! Finds the host user and group that a container's root maps to. With Docker's `userns-remap`, that user is
+//! not the host's root, so the files that the agent creates for a task need different owners.
 
 use std::path::Path;
 
@@ -11,7 +11,8 @@ pub struct UsernsRemap {
 }
 
 impl UsernsRemap {
-    /// Reads two fields of the Engine's `/info`. An Engine that remaps users keeps its data in a directory named `UID.GID`.
+    /// Reads two fields of the Engine's `/info`. An Engine that remaps users keeps its data in a directory
+    /// named `UID.GID`.
     pub fn from_engine_info(security_options: &[String], data_root: &Path) -> UsernsRemap {
         let is_on = security_options.iter().any(|option| option == "name=userns");
         let ids = || {
@@ -24,7 +25,8 @@ impl UsernsRemap {
         ids().filter(|_| is_on).unwrap_or_default()
     }
 
-    /// Maps a container's uid and gid to the host's. As in Swarm, the mapping is assumed to be one contiguous range. Returns `None` on overflow.
+    /// Maps a container's uid and gid to the host's. As in Swarm, the mapping is assumed to be one contiguous
+    /// range. Returns `None` on overflow.
     pub fn to_host_ids(self, uid: u32, gid: u32) -> Option<(u32, u32)> {
         Some((self.uid.checked_add(uid)?, self.gid.checked_add(gid)?))
     }

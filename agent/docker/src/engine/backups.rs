@@ -1,4 +1,5 @@
-//! The Docker Engine calls that volume backups need: find the containers that write to a directory, run a command in a container, and read the tail of a log.
+//! The Docker Engine calls that volume backups need: find the containers that write to a directory, run a
+//! command in a container, and read the tail of a log.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,9 @@ pub fn service_of(container: &ContainerInspectResponse) -> Option<&String> {
     container.config.as_ref()?.labels.as_ref()?.get(label::SERVICE_ID)
 }
 
-/// Describes an anonymous volume that a task's image declares inside the mount of one of these directories. The task's data is then in the anonymous volume, and is lost with the task. Mounts that the service requests do not count.
+/// Describes an anonymous volume that a task's image declares inside the mount of one of these directories.
+/// The task's data is then in the anonymous volume, and is lost with the task. Mounts that the service
+/// requests do not count.
 pub fn hidden_volume(container: &ContainerInspectResponse, dirs: &[PathBuf]) -> Option<String> {
     service_of(container)?;
     let path = |text: &Option<String>| PathBuf::from(text.as_deref().unwrap_or_default());
@@ -72,7 +75,8 @@ impl Engine {
         Ok(writers)
     }
 
-    /// Runs a shell command in a container, without a time limit. Returns its exit code and the end of its error output.
+    /// Runs a shell command in a container, without a time limit. Returns its exit code and the end of its
+    /// error output.
     pub async fn exec(&self, id: &str, command: &str) -> Result<(i64, String), EngineError> {
         const ACTION: &str = "run a command in";
         let docker = self.client(ACTION, id)?;

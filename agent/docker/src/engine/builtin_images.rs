@@ -1,5 +1,6 @@
-//! Creates the images for `skep test` and the gateway (`skep-own:...`). The images are empty, because the containers mount the agent's
-//! program and the host's libraries. No registry is needed. An image is created when a task needs it, and removed after its last task.
+//! Creates the images for `skep test` and the gateway (`skep-own:...`). The images are empty, because the
+//! containers mount the agent's program and the host's libraries. No registry is needed. An image is created
+//! when a task needs it, and removed after its last task.
 
 use std::path::Path;
 
@@ -39,7 +40,8 @@ impl Engine {
         with_timeout("make", name, WRITE_TIMEOUT, made).await
     }
 
-    /// Removes the images, except those that a container uses or is about to use. Returns whether all are gone.
+    /// Removes the images, except those that a container uses or is about to use. Returns whether all are
+    /// gone.
     pub async fn remove_builtin_images(&self, is_needed: impl Fn(&str) -> bool) -> Result<bool, EngineError> {
         let mut are_gone = true;
         for name in BUILTIN_IMAGES {
@@ -64,7 +66,8 @@ pub fn is_builtin(image: &str) -> bool {
     BUILTIN_IMAGES.contains(&image)
 }
 
-/// Mounts this agent's binary and the libraries that it needs into the container. A gateway container also gets its configuration socket.
+/// Mounts this agent's binary and the libraries that it needs into the container. A gateway container also
+/// gets its configuration socket.
 ///
 /// # Errors
 /// The binary's path is unknown, or the gateway's files cannot be created.

@@ -1,6 +1,6 @@
-//! Translates a task into a container's configuration, such as its environment, limits, host-mode ports, DNS, security options and log
-//! driver. May reject the task, for example if the Docker Engine is too old for an option. Mounts are in `create/mounts.rs`. Follows
-//! moby (daemon/cluster/executor/container/container.go).
+//! Translates a task into a container's configuration, such as its environment, limits, host-mode ports, DNS,
+//! security options and log driver. May reject the task, for example if the Docker Engine is too old for an
+//! option. Mounts are in `create/mounts.rs`. Follows moby (daemon/cluster/executor/container/container.go).
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -26,7 +26,8 @@ pub mod label {
     pub const NODE_ID: &str = "com.docker.swarm.node.id";
     pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
     pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
-    /// Marks a container whose volumes look local in the task's spec, but have another driver or options on this node.
+    /// Marks a container whose volumes look local in the task's spec, but have another driver or options on
+    /// this node.
     pub const DATA_ELSEWHERE: &str = "skep.volume.elsewhere";
     /// Stores `Container::dynamic_ports`, separated by commas.
     pub const DYNAMIC_PORTS: &str = "com.docker.skep.ports";
@@ -115,7 +116,8 @@ fn health_config(config: &skep_model::HealthConfig) -> HealthConfig {
     }
 }
 
-/// `DOCKER_RESOURCE_GPU=UUID-1,UUID-2`, one for each kind (swarmkit api/genericresource/string.go `EnvFormat`).
+/// `DOCKER_RESOURCE_GPU=UUID-1,UUID-2`, one for each kind (swarmkit api/genericresource/string.go
+/// `EnvFormat`).
 fn resource_env(resources: &[GenericResource]) -> Vec<String> {
     let mut values: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for resource in resources {
@@ -225,7 +227,8 @@ fn host_config(
         soft: Some(u.soft),
         hard: Some(u.hard),
     });
-    // Also set on overlays: names that the swarm does not know are forwarded to the Engine's embedded resolver.
+    // Also set on overlays: names that the swarm does not know are forwarded to the Engine's embedded
+    // resolver.
     let dns = spec.dns.clone().unwrap_or_default();
     Ok(HostConfig {
         nano_cpus: above_zero(limits.nano_cpus),
@@ -301,7 +304,8 @@ fn extra_hosts(hosts: &[String]) -> Vec<String> {
     hosts.iter().flat_map(entry).collect()
 }
 
-/// Sets a fixed address and no aliases. The Engine's resolver must not answer for service names, because it knows no VIPs. Driver options are passed on, because the Engine handles some of them for any driver.
+/// Sets a fixed address and no aliases. The Engine's resolver must not answer for service names, because it
+/// knows no VIPs. Driver options are passed on, because the Engine handles some of them for any driver.
 fn endpoint(
     task: &TaskAssignment,
     attachment: Option<&NetworkAttachment>,

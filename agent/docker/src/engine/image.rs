@@ -1,7 +1,8 @@
-//! Pulls an image with its service's registry credentials. A name without a tag means `latest`. `pulls.rs` sets the timeout.
+//! Pulls an image with its service's registry credentials. A name without a tag means `latest`. `pulls.rs`
+//! sets the timeout.
 //!
-//! An image named by a digest is not pulled if the node already has it. An image named by a tag is always pulled, because the tag may
-//! have moved (moby daemon/cluster/executor/container/adapter.go `pullImage`).
+//! An image named by a digest is not pulled if the node already has it. An image named by a tag is always
+//! pulled, because the tag may have moved (moby daemon/cluster/executor/container/adapter.go `pullImage`).
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ impl Engine {
         }
     }
 
-    /// Pulls an image. `auth` is the service's `X-Registry-Auth`. `idle_timeout` is the max time without a progress message.
+    /// Pulls an image. `auth` is the service's `X-Registry-Auth`. `idle_timeout` is the max time without a
+    /// progress message.
     ///
     /// # Errors
     /// [`EngineError`]; what was pulled so far stays.
@@ -70,7 +72,8 @@ pub fn with_tag(image: &str) -> String {
     }
 }
 
-/// Decodes the header, which is base64 of JSON; clients differ in the alphabet. An unreadable header counts as no credentials, so the registry reports what it requires.
+/// Decodes the header, which is base64 of JSON; clients differ in the alphabet. An unreadable header counts
+/// as no credentials, so the registry reports what it requires.
 fn credentials(header: &str) -> Option<DockerCredentials> {
     let bytes = URL_SAFE
         .decode(header)

@@ -1,5 +1,6 @@
-//! Creates and removes the local Docker networks that represent the swarm's networks on this node. Fails if a subnet overlaps or a
-//! name is already taken. `agent/network/src/local_networks.rs` decides when to create and remove them.
+//! Creates and removes the local Docker networks that represent the swarm's networks on this node. Fails if a
+//! subnet overlaps or a name is already taken. `agent/network/src/local_networks.rs` decides when to create
+//! and remove them.
 
 use std::collections::HashMap;
 
@@ -16,7 +17,8 @@ use crate::core::driver_protocol::{self, NETWORK_ID_OPTION, VNI_OPTION};
 
 /// Label of an overlay's local network. Its value is the overlay's id. The API hides networks that have it.
 pub const OVERLAY_ID_LABEL: &str = "com.docker.skep.network";
-/// Label of a node-local network that another driver created for the swarm. Its value is the swarm's network id. A network with `config_from` cannot have labels.
+/// Label of a node-local network that another driver created for the swarm. Its value is the swarm's network
+/// id. A network with `config_from` cannot have labels.
 const NODE_LOCAL_LABEL: &str = "com.docker.skep.part";
 /// Marks a `docker_gwbridge` that Skep created.
 const GWBRIDGE_LABEL: &str = "com.docker.skep.gwbridge";
@@ -178,7 +180,8 @@ impl Engine {
         Ok(self.create_network(local_network_request(network)).await?)
     }
 
-    /// Finds or creates this node's instance of a node-local network, which uses another driver. Returns its Engine id.
+    /// Finds or creates this node's instance of a node-local network, which uses another driver. Returns its
+    /// Engine id.
     ///
     /// # Errors
     /// The node has another network of that name, or the Engine refuses.
@@ -194,7 +197,8 @@ impl Engine {
         }
     }
 
-    /// Removes a network that containers still use. They keep running without it, as in Swarm when a node leaves (moby daemon/network.go, clearAttachableNetworks).
+    /// Removes a network that containers still use. They keep running without it, as in Swarm when a node
+    /// leaves (moby daemon/network.go, clearAttachableNetworks).
     ///
     /// # Errors
     /// When the Engine refuses.
@@ -280,7 +284,8 @@ fn is_instance_of(existing: &Network, network: &NetworkAssignment) -> bool {
         && (!network.config_from.is_empty() || label == Some(&network.network_id))
 }
 
-/// A network with `config_from` may have no other settings (moby daemon/libnetwork/network.go, validateConfiguration).
+/// A network with `config_from` may have no other settings (moby daemon/libnetwork/network.go,
+/// validateConfiguration).
 fn node_local_request(network: &NetworkAssignment) -> NetworkCreateRequest {
     let request = NetworkCreateRequest {
         name: network.name.clone(),
@@ -356,7 +361,8 @@ pub fn local_network_request(network: &NetworkAssignment) -> NetworkCreateReques
     }
 }
 
-/// Checks for conflicts first, because Docker would reject an overlap without naming the other network, and would accept a duplicate name.
+/// Checks for conflicts first, because Docker would reject an overlap without naming the other network, and
+/// would accept a duplicate name.
 fn check_conflicts(network: &NetworkAssignment, others: &[Network]) -> Result<(), LocalNetworkError> {
     let no_subnet = || LocalNetworkError::NoSubnet {
         network: network.name.clone(),

@@ -1,5 +1,5 @@
-//! Runs at most one pull at a time for each image. Sets the timeout for a registry that does not answer, and how long that registry is
-//! then skipped. The timeout is shorter if the node already has the image.
+//! Runs at most one pull at a time for each image. Sets the timeout for a registry that does not answer, and
+//! how long that registry is then skipped. The timeout is shorter if the node already has the image.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,9 +15,11 @@ use super::{Engine, EngineError};
 
 /// Idle timeout of a pull that the task needs in order to run.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Idle timeout of a pull that only checks for a newer image. An unreachable registry must not delay a restart.
+/// Idle timeout of a pull that only checks for a newer image. An unreachable registry must not delay a
+/// restart.
 const REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long checks for a newer image are skipped after a timeout. Otherwise each replica of an update would wait for the timeout.
+/// How long checks for a newer image are skipped after a timeout. Otherwise each replica of an update would
+/// wait for the timeout.
 const REFRESH_BACKOFF: Duration = Duration::from_secs(30);
 
 type Pull = BoxFuture<'static, Result<(), Arc<EngineError>>>;
@@ -45,7 +47,8 @@ impl Default for Pulls {
 }
 
 impl Pulls {
-    /// Joins the in-flight pull of this image, or starts one. The pull is cancelled when its last waiter is dropped. With `present`, the node already has the image, and only checks for a newer one.
+    /// Joins the in-flight pull of this image, or starts one. The pull is cancelled when its last waiter is
+    /// dropped. With `present`, the node already has the image, and only checks for a newer one.
     ///
     /// # Errors
     /// [`EngineError`] of the pull; what was pulled so far stays.

@@ -1,4 +1,5 @@
-//! Reads the state of a task's container from a Docker inspect response, or from an entry of Docker's container list.
+//! Reads the state of a task's container from a Docker inspect response, or from an entry of Docker's
+//! container list.
 
 use bollard::models::{
     ContainerInspectResponse, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum,
@@ -62,12 +63,16 @@ fn dynamic_ports(label: Option<&String>) -> Vec<u32> {
     numbers.filter_map(|number| number.parse().ok()).collect()
 }
 
-/// Whether a health check could not start because the container was frozen for replication, a backup or a lease. Such a check says nothing about the task. runc says "cannot exec in a paused container", and crun "is paused".
+/// Whether a health check could not start because the container was frozen for replication, a backup or a
+/// lease. Such a check says nothing about the task. runc says "cannot exec in a paused container", and crun
+/// "is paused".
 fn failed_due_to_freeze(output: &str) -> bool {
     output.starts_with("OCI runtime exec failed") && output.contains("paused")
 }
 
-/// Returns `None` for a container that belongs to no task. A list entry has no process id, so the id is 0. Health and exit code come from the status text, such as "Up 2 minutes (healthy)" or "Exited (137) 5 seconds ago" (moby container/state.go `State.String`).
+/// Returns `None` for a container that belongs to no task. A list entry has no process id, so the id is 0.
+/// Health and exit code come from the status text, such as "Up 2 minutes (healthy)" or "Exited (137) 5
+/// seconds ago" (moby container/state.go `State.String`).
 pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
     let mut labels = summary.labels?;
     let task_id = labels.remove(label::TASK_ID)?;

@@ -1,4 +1,5 @@
-//! Finds, creates and removes Docker volumes for moves, and finds the running containers that use a directory. Also finds out whether the volumes of a task are really local.
+//! Finds, creates and removes Docker volumes for moves, and finds the running containers that use a
+//! directory. Also finds out whether the volumes of a task are really local.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -39,7 +40,8 @@ impl Engine {
         }
     }
 
-    /// Sets [`label::DATA_ELSEWHERE`] if each of the task's `mounts` that looks local is a volume with another driver or with options.
+    /// Sets [`label::DATA_ELSEWHERE`] if each of the task's `mounts` that looks local is a volume with
+    /// another driver or with options.
     pub async fn mark_data_elsewhere(
         &self,
         mounts: &[Mount],
@@ -129,7 +131,8 @@ impl Engine {
         Ok(mounters.collect())
     }
 
-    /// The name of a running container that may write to a parent of the directory. A container that may write to `/` does not count, because it controls the host anyway.
+    /// The name of a running container that may write to a parent of the directory. A container that may
+    /// write to `/` does not count, because it controls the host anyway.
     pub async fn find_parent_writer(&self, dir: &Path) -> Result<Option<String>, EngineError> {
         let is_parent =
             |source: &str| source != "/" && dir.ancestors().skip(1).any(|parent| parent == Path::new(source));

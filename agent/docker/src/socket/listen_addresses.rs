@@ -1,6 +1,6 @@
-//! Finds out where dockerd listens, from its command line and from `hosts` in `/etc/docker/daemon.json`. `skep docker-socket take` can
-//! move the socket only if dockerd gets it from systemd. If dockerd opens the socket itself, this module reconfigures dockerd. The
-//! change can be undone.
+//! Finds out where dockerd listens, from its command line and from `hosts` in `/etc/docker/daemon.json`.
+//! `skep docker-socket take` can move the socket only if dockerd gets it from systemd. If dockerd opens the
+//! socket itself, this module reconfigures dockerd. The change can be undone.
 
 use std::path::Path;
 
@@ -76,7 +76,8 @@ impl Hosts {
         all.filter(|host| host.starts_with("tcp://")).collect()
     }
 
-    /// Returns why the socket cannot be moved, and the remedy. `file` is the file that has dockerd's options, if known.
+    /// Returns why the socket cannot be moved, and the remedy. `file` is the file that has dockerd's options,
+    /// if known.
     pub fn blocker(&self, file: Option<&str>) -> Option<(String, String)> {
         let own = self.all.iter().find(|host| is_default_socket(host));
         if self.uses_socket_activation() || !self.from_command_line && (own.is_some() || self.all.is_empty())
@@ -128,7 +129,8 @@ fn is_default_socket(host: &str) -> bool {
         .is_some_and(|path| path.is_empty() || DEFAULT_SOCKET_PATHS.contains(&path))
 }
 
-/// Returns the settings changed to use systemd's socket, and the undo comment for the drop-in. Returns `None` if no change is needed.
+/// Returns the settings changed to use systemd's socket, and the undo comment for the drop-in. Returns `None`
+/// if no change is needed.
 fn with_socket_activation(text: &str) -> anyhow::Result<Option<(String, String)>> {
     let mut settings = parse(text)?;
     let before = match settings.get_mut(HOSTS_KEY) {
@@ -164,7 +166,8 @@ fn without_socket_activation(text: &str, before: &str) -> anyhow::Result<Option<
     Ok((!settings.is_empty()).then(|| render(&settings)))
 }
 
-/// Returns the settings that make dockerd take its socket from systemd, and a comment for the drop-in that lets [`restore`] undo them. Returns `None` if no change is needed.
+/// Returns the settings that make dockerd take its socket from systemd, and a comment for the drop-in that
+/// lets [`restore`] undo them. Returns `None` if no change is needed.
 ///
 /// # Errors
 /// When the file cannot be read, or is not a JSON object.

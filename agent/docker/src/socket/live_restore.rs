@@ -1,5 +1,5 @@
-//! Switches Docker's option `live-restore` on and off in `/etc/docker/daemon.json`, so that containers keep running while Docker
-//! restarts. All other settings in the file are kept.
+//! Switches Docker's option `live-restore` on and off in `/etc/docker/daemon.json`, so that containers keep
+//! running while Docker restarts. All other settings in the file are kept.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;

@@ -1,6 +1,6 @@
-//! `skep docker-socket take` and `release`. Containers keep running during both commands, and both can be repeated after a failed
-//! step. The switch is refused if Docker is in Swarm mode, `docker.socket` is missing, `live-restore` is off, or dockerd opens its own
-//! socket.
+//! `skep docker-socket take` and `release`. Containers keep running during both commands, and both can be
+//! repeated after a failed step. The switch is refused if Docker is in Swarm mode, `docker.socket` is
+//! missing, `live-restore` is off, or dockerd opens its own socket.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -99,8 +99,9 @@ pub async fn check() -> anyhow::Result<()> {
     check_listen_config().await.map(drop)
 }
 
-/// Takes live-restore out of Docker's settings, because Docker does not start in Swarm mode with it. [`release`] leaves the option
-/// there if [`take`] was interrupted before it had noted that the option was off.
+/// Takes live-restore out of Docker's settings, because Docker does not start in Swarm mode with it.
+/// [`release`] leaves the option there if [`take`] was interrupted before it had noted that the option was
+/// off.
 ///
 /// # Errors
 /// When the settings cannot be changed, or Docker does not read them.
@@ -148,7 +149,8 @@ fn has_unit(unit: &str) -> bool {
     dirs.iter().any(|dir| Path::new(dir).join(unit).exists())
 }
 
-/// Fails if the Engine is in Swarm mode. Checks the state file if the Engine is stopped: with live-restore on, it would not start in Swarm mode.
+/// Fails if the Engine is in Swarm mode. Checks the state file if the Engine is stopped: with live-restore
+/// on, it would not start in Swarm mode.
 async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     let is_in_swarm_mode = match engine.info().await {
         Ok(info) => info.swarm_active,
@@ -160,7 +162,8 @@ async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
 
 /// Every migration from Docker's Swarm mode takes over the socket, so Swarm's leftovers are removed here.
 async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
-    // Up to version 20.10, an Engine with this option has overlay networks that are in use outside of Swarm mode.
+    // Up to version 20.10, an Engine with this option has overlay networks that are in use outside of Swarm
+    // mode.
     let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
     if command_line.contains("cluster-store") || settings.contains("cluster-store") {
         return Ok(());
@@ -229,7 +232,8 @@ async fn file_with_options() -> anyhow::Result<Option<String>> {
     Ok(files.find(has_options).map(String::from))
 }
 
-/// dockerd's command line. Prefers that of the running process, because the unit may take options from variables.
+/// dockerd's command line. Prefers that of the running process, because the unit may take options from
+/// variables.
 async fn dockerd_command() -> anyhow::Result<String> {
     let pid = property("docker.service", "MainPID").await?;
     match fs::read(format!("/proc/{pid}/cmdline")) {
@@ -238,7 +242,8 @@ async fn dockerd_command() -> anyhow::Result<String> {
     }
 }
 
-/// Enables live-restore, and returns whether it was off in Docker's settings. Docker restarts with these settings, and without the option it stops all containers that it finds.
+/// Enables live-restore, and returns whether it was off in Docker's settings. Docker restarts with these
+/// settings, and without the option it stops all containers that it finds.
 async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::Result<bool> {
     // Docker does not start if an option is in both places.
     let has_flag = command_line.contains("--live-restore");
@@ -283,7 +288,8 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
     bail!("Docker was reloaded, but did not change live-restore")
 }
 
-/// Moves the Engine's socket and starts the relay. `was_off`: live-restore was off. `opens_own`: dockerd does not take its socket from systemd yet.
+/// Moves the Engine's socket and starts the relay. `was_off`: live-restore was off. `opens_own`: dockerd does
+/// not take its socket from systemd yet.
 async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
     let remark = if was_off { LIVE_RESTORE_MARKER } else { "" };
     let before = fs::read_to_string(DROP_IN).unwrap_or_default();
@@ -361,7 +367,9 @@ async fn switch_live_restore_off() -> anyhow::Result<()> {
     live_restore::remove_option(Path::new(DAEMON_JSON))
 }
 
-/// Restarts Docker, and restarts the agent while Docker is stopped. The agent reads the Engine's socket path at its start, and Docker needs the agent's network driver at its own start. Continues after an error, because Docker must not stay down.
+/// Restarts Docker, and restarts the agent while Docker is stopped. The agent reads the Engine's socket path
+/// at its start, and Docker needs the agent's network driver at its own start. Continues after an error,
+/// because Docker must not stay down.
 async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()> {
     // Units that need Docker would be stopped with it, and not started again.
     let stop = [&["stop", "--job-mode=ignore-requirements"], &DOCKER_UNITS[..]].concat();
@@ -389,7 +397,8 @@ async fn is_running_or_starting(unit: &str) -> anyhow::Result<bool> {
     Ok(!matches!(state.as_str(), "" | "inactive" | "failed"))
 }
 
-/// Lists the containers that mounted the old socket, on which nothing listens any more. The socket has already moved, so an error is only printed.
+/// Lists the containers that mounted the old socket, on which nothing listens any more. The socket has
+/// already moved, so an error is only printed.
 async fn print_containers_with_stale_socket() {
     // A request would start a stopped Docker through socket activation.
     if !matches!(is_active("docker.service").await, Ok(true)) {

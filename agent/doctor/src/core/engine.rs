@@ -1,5 +1,5 @@
-//! Finds problems with a host's Docker Engine. The Engine may be missing, too old, in Swarm mode or unable to start. Other checks
-//! cover its socket, its storage driver, `live-restore` and support for memory limits.
+//! Finds problems with a host's Docker Engine. The Engine may be missing, too old, in Swarm mode or unable to
+//! start. Other checks cover its socket, its storage driver, `live-restore` and support for memory limits.
 
 use skep_docker::engine::EngineInfo;
 use skep_docker::socket::listen_addresses::{ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
@@ -36,7 +36,8 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
     Finding::error("docker", text, remedy)
 }
 
-/// Checks that docker commands reach Skep. `is_pre_install`: Skep is not installed yet, or the host is in no swarm yet.
+/// Checks that docker commands reach Skep. `is_pre_install`: Skep is not installed yet, or the host is in no
+/// swarm yet.
 pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Finding> {
     let obstacle = listening.blocker.as_ref().filter(|_| is_pre_install);
     let obstacle = obstacle.map(|(text, remedy)| Finding::error("docker-socket", text, remedy));
@@ -100,7 +101,8 @@ fn no_live_restore() -> Finding {
     )
 }
 
-/// Parses the major and minor number of a version such as `20.10.24+dfsg1`. Any other format is not a release.
+/// Parses the major and minor number of a version such as `20.10.24+dfsg1`. Any other format is not a
+/// release.
 fn parse_version(version: &str) -> Option<(u32, u32)> {
     let mut parts = version.split('.');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))

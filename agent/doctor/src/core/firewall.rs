@@ -1,5 +1,6 @@
-//! Finds problems in a host's firewall, for example that ports between nodes are closed, or that containers lack outbound access or
-//! DNS. Also warns if `DOCKER-USER` rules no longer block published ports, or if the host uses both variants of iptables.
+//! Finds problems in a host's firewall, for example that ports between nodes are closed, or that containers
+//! lack outbound access or DNS. Also warns if `DOCKER-USER` rules no longer block published ports, or if the
+//! host uses both variants of iptables.
 
 use std::net::Ipv4Addr;
 
@@ -62,7 +63,8 @@ fn check_readable(facts: &Facts) -> Option<Finding> {
     (!facts.read_errors.is_empty()).then(|| Finding::warning("firewall-unread", text, remedy))
 }
 
-/// The tables that the packet traverses, by name. Skips the nftables table that `iptables-save` already covers.
+/// The tables that the packet traverses, by name. Skips the nftables table that `iptables-save` already
+/// covers.
 fn tables(facts: &Facts, packet: &Packet<'_>) -> Vec<(String, Table)> {
     let saved = facts
         .saved
@@ -134,7 +136,9 @@ fn zone(table: &Table) -> &str {
     zone.unwrap_or("public")
 }
 
-/// Returns the table and rule that drop a container's packet. Skips iptables and firewalld, where Skep maintains its own accept rules. Skep cannot do that in other tables, or if dockerd has no `DOCKER-USER` chain.
+/// Returns the table and rule that drop a container's packet. Skips iptables and firewalld, where Skep
+/// maintains its own accept rules. Skep cannot do that in other tables, or if dockerd has no `DOCKER-USER`
+/// chain.
 fn blocking_rule(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
     let is_ours = |name: &str, table: &Table| match name {
         "iptables" => packet.to.is_none() || table.contains_key(DOCKER_USER) || !facts.docker_runs,
@@ -186,7 +190,8 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
     Some(Finding::error("firewall-dns", text, remedy))
 }
 
-/// Warns about `DOCKER-USER` rules that are meant to close published ports. Packets to Skep's published ports bypass this chain.
+/// Warns about `DOCKER-USER` rules that are meant to close published ports. Packets to Skep's published ports
+/// bypass this chain.
 fn check_docker_user(facts: &Facts) -> Option<Finding> {
     let closes = |saved: &str, rule: &str| {
         let mut words = rule

@@ -1,6 +1,7 @@
-//! Finds problems with the host itself, and sets the thresholds for them. The system checks cover the kernel, the bpf file system,
-//! required commands, full or slow disks, the time service and certificate expiry. The network checks cover rejected firewall rules,
-//! full connection or neighbour tables, ports in use and packets that `rp_filter` drops.
+//! Finds problems with the host itself, and sets the thresholds for them. The system checks cover the kernel,
+//! the bpf file system, required commands, full or slow disks, the time service and certificate expiry. The
+//! network checks cover rejected firewall rules, full connection or neighbour tables, ports in use and
+//! packets that `rp_filter` drops.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -16,7 +17,8 @@ const MIN_FREE_INODES: u64 = 10_000;
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// Warning threshold for the conntrack and neighbour tables.
 const TABLE_FULL_PERCENT: u64 = 80;
-/// Certificates are renewed after 50 to 80 % of their lifetime. If less than 1/N of it is left, renewal must be failing.
+/// Certificates are renewed after 50 to 80 % of their lifetime. If less than 1/N of it is left, renewal must
+/// be failing.
 const CERT_EXPIRY_DIVISOR: i64 = 10;
 
 #[derive(Debug, Default)]
@@ -181,7 +183,8 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// The host and all its containers share the table, and each container has an entry for each address that it talks to.
+/// The host and all its containers share the table, and each container has an entry for each address that it
+/// talks to.
 fn check_neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> {
     let text = format!(
         "the kernel knows {used} {family} neighbours and has room for {limit}: when the table is full, containers and clients on the \

@@ -1,4 +1,5 @@
-//! Parses the `filter` table in the output of `iptables-save`. Finds the rules that match a given packet, and their actions.
+//! Parses the `filter` table in the output of `iptables-save`. Finds the rules that match a given packet, and
+//! their actions.
 
 use skep_host::core::iptables::split_words;
 

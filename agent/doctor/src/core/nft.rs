@@ -1,4 +1,5 @@
-//! Parses the output of `nft --json list ruleset`, and finds the rules that match a given packet, with their actions.
+//! Parses the output of `nft --json list ruleset`, and finds the rules that match a given packet, with their
+//! actions.
 
 use std::collections::BTreeMap;
 

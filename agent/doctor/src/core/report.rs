@@ -1,5 +1,5 @@
-//! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The worst findings come
-//! first, and a cause is listed before the faults that it causes.
+//! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The
+//! worst findings come first, and a cause is listed before the faults that it causes.
 
 use skep_model::api::finding::{Finding, Severity};
 

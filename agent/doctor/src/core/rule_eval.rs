@@ -1,5 +1,6 @@
-//! Decides whether a firewall's rules let a packet pass. In case of doubt the packet passes, so that users do not search for a fault
-//! that does not exist. If a rule has an unknown condition, both outcomes are tried, and the more permissive one counts.
+//! Decides whether a firewall's rules let a packet pass. In case of doubt the packet passes, so that users do
+//! not search for a fault that does not exist. If a rule has an unknown condition, both outcomes are tried,
+//! and the more permissive one counts.
 
 use std::collections::BTreeMap;
 

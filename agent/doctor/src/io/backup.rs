@@ -54,7 +54,8 @@ mod tests {
         );
     }
 
-    /// systemd.service(5): `ExecStart=-...` hides a failure, and a unit with `Restart=` leaves the state `failed` by itself.
+    /// systemd.service(5): `ExecStart=-...` hides a failure, and a unit with `Restart=` leaves the state
+    /// `failed` by itself.
     #[test]
     fn the_packaged_unit_stays_failed() {
         let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging");

@@ -11,7 +11,8 @@ use tokio::process::Command;
 
 use crate::core::engine::UnitStatus;
 
-/// journalctl arguments for dockerd's last log line. Filters by command, because systemd logs under the same unit.
+/// journalctl arguments for dockerd's last log line. Filters by command, because systemd logs under the same
+/// unit.
 const LAST_LOG_LINE_ARGS: [&str; 7] = [
     "--unit=docker.service",
     "_COMM=dockerd",
@@ -47,7 +48,8 @@ pub async fn unit_status(socket: &Path) -> anyhow::Result<UnitStatus> {
     Ok(status)
 }
 
-/// Returns where dockerd listens. Returns the default without systemd, because Docker's socket is never moved there.
+/// Returns where dockerd listens. Returns the default without systemd, because Docker's socket is never moved
+/// there.
 ///
 /// # Errors
 /// systemd cannot be queried, or Docker's settings cannot be read.

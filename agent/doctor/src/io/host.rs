@@ -1,5 +1,6 @@
-//! Gathers facts about the host for `skep doctor`. They cover kernel features, mounts, disk space and write speed, the time service
-//! and the node's certificate. Network facts cover tracked connections, neighbours, ports in use and routes to other nodes.
+//! Gathers facts about the host for `skep doctor`. They cover kernel features, mounts, disk space and write
+//! speed, the time service and the node's certificate. Network facts cover tracked connections, neighbours,
+//! ports in use and routes to other nodes.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -46,7 +47,8 @@ const TIME_SERVICES: [&str; 9] = [
 /// Number of test writes. The fastest one counts, because any of them may have queued behind other I/O.
 const SYNC_SAMPLES: usize = 5;
 
-/// Gathers the host's facts. `data_root` is Docker's data directory, if Docker responds. `agent_report` is the agent's report, if it runs.
+/// Gathers the host's facts. `data_root` is Docker's data directory, if Docker responds. `agent_report` is
+/// the agent's report, if it runs.
 ///
 /// # Errors
 /// Something that every Linux host has cannot be read.
@@ -148,7 +150,8 @@ fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, DiskSpace)>> {
     Ok(disks)
 }
 
-/// Measures the latency of a synced write. Blocks. Returns zero for an unwritable disk, which [`disks`] reports.
+/// Measures the latency of a synced write. Blocks. Returns zero for an unwritable disk, which [`disks`]
+/// reports.
 fn measure_sync_latency(directory: &Path) -> anyhow::Result<(PathBuf, Duration)> {
     let path = directory.join(format!(".doctor-{}", std::process::id()));
     let Ok(mut file) = File::create(&path) else {
@@ -214,7 +217,8 @@ fn ports_in_use() -> Vec<(&'static str, u16)> {
     taken
 }
 
-/// Finds the peers whose packets strict `rp_filter` drops, because the route to them uses another interface than the underlay.
+/// Finds the peers whose packets strict `rp_filter` drops, because the route to them uses another interface
+/// than the underlay.
 async fn rp_filtered_peers(agent_report: &AgentReport) -> anyhow::Result<Option<(String, Vec<Ipv4Addr>)>> {
     let Some(member) = &agent_report.member else {
         return Ok(None);

@@ -1,4 +1,5 @@
-//! Tests the configuration file's error messages, the precedence of settings, and the example file that the package installs.
+//! Tests the configuration file's error messages, the precedence of settings, and the example file that the
+//! package installs.
 
 use clap::{Args, Command};
 

@@ -1,6 +1,6 @@
-//! Chooses the addresses that a node advertises and listens on, from `--advertise-addr`, `--listen-addr`, `--data-path-addr` and the
-//! default port. Fails if it finds no candidate address, or several. Follows moby (daemon/cluster/listen_addr.go). `agent/node/src/core/nic.rs`
-//! handles later address changes.
+//! Chooses the addresses that a node advertises and listens on, from `--advertise-addr`, `--listen-addr`,
+//! `--data-path-addr` and the default port. Fails if it finds no candidate address, or several. Follows moby
+//! (daemon/cluster/listen_addr.go). `agent/node/src/core/nic.rs` handles later address changes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -65,7 +65,8 @@ pub fn wildcard(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Widens a wildcard address so that it covers `advertised`. The docker CLI sends 0.0.0.0, which means both families in Go.
+/// Widens a wildcard address so that it covers `advertised`. The docker CLI sends 0.0.0.0, which means both
+/// families in Go.
 pub fn listen_for(mut listen: SocketAddr, advertised: IpAddr) -> SocketAddr {
     if listen.ip().is_unspecified() && advertised.is_ipv6() {
         listen.set_ip(wildcard(advertised));
@@ -168,7 +169,8 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, AddressError> {
     found.map(|(_, address)| address).ok_or(AddressError::None)
 }
 
-/// Whether Docker or Skep created this interface, judged by its name. Docker also ignores the addresses of its own networks.
+/// Whether Docker or Skep created this interface, judged by its name. Docker also ignores the addresses of
+/// its own networks.
 fn is_managed_interface(name: &str) -> bool {
     name == "lo"
         || ["docker", "br-", "veth", "skep"]

@@ -34,7 +34,8 @@ pub fn parse_mounts(text: &str) -> CgroupMounts {
     mounts
 }
 
-/// Finds a process's cgroup directory in `/proc/PID/cgroup` (cgroups(7)). `controller` is a v1 controller, or `""` for v2. Returns `None` if the process is in the root cgroup.
+/// Finds a process's cgroup directory in `/proc/PID/cgroup` (cgroups(7)). `controller` is a v1 controller, or
+/// `""` for v2. Returns `None` if the process is in the root cgroup.
 pub fn cgroup_dir(mounts: &CgroupMounts, groups: &str, controller: &str) -> Option<PathBuf> {
     let group = groups.lines().find_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

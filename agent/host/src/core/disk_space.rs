@@ -1,11 +1,13 @@
-//! Decides when the disk of the state directory counts as full or read-only. Sets how many bytes and inodes must be free, and how much
-//! space a full disk must regain before it is used again. `agent/node/src/state_store.rs` reacts to the result.
+//! Decides when the disk of the state directory counts as full or read-only. Sets how many bytes and inodes
+//! must be free, and how much space a full disk must regain before it is used again.
+//! `agent/node/src/state_store.rs` reacts to the result.
 
 /// Bytes that must be free. The node needs less, but other programs write to the disk, too.
 const MIN_FREE_BYTES: u64 = 1 << 20;
 const MIN_FREE_INODES: u64 = 16;
 
-/// ext4 reports up to this many blocks as free that even root cannot use (`ext4_set_resv_clusters` in fs/ext4/super.c).
+/// ext4 reports up to this many blocks as free that even root cannot use (`ext4_set_resv_clusters` in
+/// fs/ext4/super.c).
 const EXT4_RESERVED_BLOCKS: u64 = 4096;
 
 /// The number of blocks that root can still write, given the `f_bfree` and `f_bavail` of statvfs(3).
@@ -23,7 +25,8 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Returns why nothing more should be stored here, as text to append to the directory's name. After a shortage (`was_short`), the thresholds are doubled, so that the state does not flap.
+    /// Returns why nothing more should be stored here, as text to append to the directory's name. After a
+    /// shortage (`was_short`), the thresholds are doubled, so that the state does not flap.
     pub fn shortage(&self, was_short: bool) -> Option<&'static str> {
         let factor = if was_short { 2 } else { 1 };
         let lacks = |free: Option<u64>, min: u64| free.is_some_and(|free| free < min * factor);

@@ -4,7 +4,8 @@ pub const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
 pub const DEFAULT_BRIDGE: &str = "docker0";
 
-/// Whether Docker created this interface for containers. Docker names its bridges after the first twelve digits of the network's id.
+/// Whether Docker created this interface for containers. Docker names its bridges after the first twelve
+/// digits of the network's id.
 pub fn is_docker_bridge(interface: &str) -> bool {
     let id = interface.strip_prefix("br-");
     matches!(interface, GATEWAY_BRIDGE | DEFAULT_BRIDGE)

@@ -1,5 +1,5 @@
-//! The addresses of a node behind one-to-one NAT. `agent/node/src/io/nat.rs` detects and stores them, and `agent/network/src/core/peer_addresses.rs` chooses which one
-//! other nodes use.
+//! The addresses of a node behind one-to-one NAT. `agent/node/src/io/nat.rs` detects and stores them, and
+//! `agent/network/src/core/peer_addresses.rs` chooses which one other nodes use.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,7 +16,8 @@ pub struct Nat {
 }
 
 impl Nat {
-    /// Returns the local address of the node's manager, or `None` if `advertised` is not the translated address.
+    /// Returns the local address of the node's manager, or `None` if `advertised` is not the translated
+    /// address.
     pub fn local_manager(&self, advertised: &str) -> Option<SocketAddr> {
         let advertised: SocketAddr = advertised.parse().ok()?;
         (advertised.ip() == self.public).then_some(SocketAddr::new(self.local, self.listen_port))

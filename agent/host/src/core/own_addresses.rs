@@ -1,4 +1,6 @@
-//! Chooses a node's addresses for `--force-new-cluster` and `skep swarm reconnect`. The node keeps a stored address if this host has it, and replaces the addresses that belonged to a lost host. `address.rs` checks the options, and `agent/node/src/core/nic.rs` handles DHCP changes.
+//! Chooses a node's addresses for `--force-new-cluster` and `skep swarm reconnect`. The node keeps a stored
+//! address if this host has it, and replaces the addresses that belonged to a lost host. `address.rs` checks
+//! the options, and `agent/node/src/core/nic.rs` handles DHCP changes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -41,16 +43,19 @@ pub fn is_local_address(address: IpAddr, interfaces: &[Interface]) -> bool {
 }
 
 impl OwnAddresses {
-    /// Whether the advertised address belongs to another host. An address that a router translates was never on a NIC (`was_on_nic`), and is kept as long as the local data path address is on this host.
+    /// Whether the advertised address belongs to another host. An address that a router translates was never
+    /// on a NIC (`was_on_nic`), and is kept as long as the local data path address is on this host.
     fn is_lost(&self, was_on_nic: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
         !is_local_address(self.advertise.ip(), interfaces)
             && (was_on_nic || !is_local_address(local_address(nat, self.data_path), interfaces))
     }
 
-    /// Returns the node's new addresses. A lost address is replaced by `preferred`, or else by the only address of this host.
+    /// Returns the node's new addresses. A lost address is replaced by `preferred`, or else by the only
+    /// address of this host.
     ///
     /// # Errors
-    /// An option is invalid or missing. Traffic of a separate data path never moves to another NIC automatically.
+    /// An option is invalid or missing. Traffic of a separate data path never moves to another NIC
+    /// automatically.
     pub fn resolve(
         &self,
         options: &AddressOptions,
@@ -119,7 +124,8 @@ impl OwnAddresses {
 mod tests {
     use super::*;
 
-    /// `stored` and the result list the listen, advertise and data path address. `options` has the same form, with `-` for an unset option.
+    /// `stored` and the result list the listen, advertise and data path address. `options` has the same form,
+    /// with `-` for an unset option.
     fn next(stored: &str, options: &str, host: &[&str]) -> Result<String, OwnAddressError> {
         let words: Vec<&str> = stored.split(' ').collect();
         let stored = OwnAddresses {

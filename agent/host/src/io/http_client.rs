@@ -1,5 +1,5 @@
-//! Sends HTTP requests to servers outside the swarm, such as Let's Encrypt. Chooses the trusted root certificates, sets the timeout,
-//! and reads `Retry-After`.
+//! Sends HTTP requests to servers outside the swarm, such as Let's Encrypt. Chooses the trusted root
+//! certificates, sets the timeout, and reads `Retry-After`.
 
 use std::time::Duration;
 

@@ -1,7 +1,9 @@
-//! Regularly returns the agent's unused memory to the kernel. Also forbids core dumps, which would contain keys and secrets.
+//! Regularly returns the agent's unused memory to the kernel. Also forbids core dumps, which would contain
+//! keys and secrets.
 //!
-//! Reading the kernel's type information for eBPF takes 20 MB at each network start, and a large swarm's lists can take as much. By
-//! default, the allocator returns freed memory only during later allocations, and an idle agent makes few.
+//! Reading the kernel's type information for eBPF takes 20 MB at each network start, and a large swarm's
+//! lists can take as much. By default, the allocator returns freed memory only during later allocations, and
+//! an idle agent makes few.
 
 use std::time::Duration;
 
@@ -9,7 +11,8 @@ use nix::sys::prctl::set_dumpable;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Makes the allocator return each empty page at once. Without this, an agent keeps 25 MB more for a minute after it has moved a volume.
+/// Makes the allocator return each empty page at once. Without this, an agent keeps 25 MB more for a minute
+/// after it has moved a volume.
 pub fn purge_eagerly() {
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
 }

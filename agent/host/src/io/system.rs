@@ -1,6 +1,6 @@
-//! Reads facts about the host, such as its interfaces, memory, free disk space, hostname, and Docker installation with its plugins.
-//! Also finds the source address for reaching a manager. `core/address.rs` chooses an address, and `core/disk_space.rs` decides when a disk
-//! is full.
+//! Reads facts about the host, such as its interfaces, memory, free disk space, hostname, and Docker
+//! installation with its plugins. Also finds the source address for reaching a manager. `core/address.rs`
+//! chooses an address, and `core/disk_space.rs` decides when a disk is full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -50,7 +50,8 @@ pub fn interfaces() -> Result<Vec<Interface>, SystemError> {
         .collect())
 }
 
-/// The address this host uses towards `remote`. Sends nothing: connecting a UDP socket only asks the routing table.
+/// The address this host uses towards `remote`. Sends nothing: connecting a UDP socket only asks the routing
+/// table.
 ///
 /// # Errors
 /// [`SystemError::Route`].

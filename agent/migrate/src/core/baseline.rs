@@ -1,4 +1,5 @@
-//! Records which tasks ran before a migration, on which hosts and with which mounts. Compares that with what runs afterwards.
+//! Records which tasks ran before a migration, on which hosts and with which mounts. Compares that with what
+//! runs afterwards.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ struct RunningTask {
 }
 
 impl Baseline {
-    /// Records the running tasks of the services in `state`. An earlier record with more tasks is kept unless the service has changed, because the migration itself may have stopped these tasks.
+    /// Records the running tasks of the services in `state`. An earlier record with more tasks is kept unless
+    /// the service has changed, because the migration itself may have stopped these tasks.
     pub fn update(&mut self, state: &ClusterState, hosts: &Inventories) {
         let steady = state
             .services
@@ -70,7 +72,8 @@ impl Baseline {
         self.services.is_empty()
     }
 
-    /// Returns one line for each task that does not run in Skep as it did before. Skips the services that a user has changed since.
+    /// Returns one line for each task that does not run in Skep as it did before. Skips the services that a
+    /// user has changed since.
     pub fn differences(&self, skep: &ClusterState, hosts: &Inventories) -> Vec<String> {
         let mut lines = Vec::new();
         for (id, before) in &self.services {
@@ -84,7 +87,9 @@ impl Baseline {
         lines
     }
 
-    /// Finds a service that ran before but is not running in Docker Swarm, and returns the reason. Services are matched by name, because `undo` may give them new ids. If the baseline is empty, Docker's task history determines which services ran.
+    /// Finds a service that ran before but is not running in Docker Swarm, and returns the reason. Services
+    /// are matched by name, because `undo` may give them new ids. If the baseline is empty, Docker's task
+    /// history determines which services ran.
     pub fn not_running_in_docker(&self, docker: &OldSwarm) -> Option<String> {
         let has_run = |service: &OldService| match self.is_empty() {
             true => docker

@@ -1,5 +1,6 @@
-//! Decrypts the records in a manager's log and snapshots. Reads the decryption keys from the manager's key file. If the swarm has
-//! autolock, the unlock key opens that file. Follows swarmkit (manager/deks.go and manager/encryption).
+//! Decrypts the records in a manager's log and snapshots. Reads the decryption keys from the manager's key
+//! file. If the swarm has autolock, the unlock key opens that file. Follows swarmkit (manager/deks.go and
+//! manager/encryption).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE};
@@ -13,7 +14,8 @@ use zeroize::Zeroizing;
 use super::protobuf::Message;
 
 pub const UNLOCK_PREFIX: &str = "SWMKEY-1-";
-/// The PEM headers that hold the record keys. During a key rotation, a record may be encrypted with either key.
+/// The PEM headers that hold the record keys. During a key rotation, a record may be encrypted with either
+/// key.
 const KEY_HEADERS: [&str; 2] = ["raft-dek:", "raft-dek-pending:"];
 /// The values of `MaybeEncryptedRecord.Algorithm`.
 const PLAIN: u64 = 0;
@@ -65,7 +67,8 @@ impl Keys {
         }
     }
 
-    /// Decrypts a `MaybeEncryptedRecord`. Returns `None` if the record is damaged, or if none of the keys fits.
+    /// Decrypts a `MaybeEncryptedRecord`. Returns `None` if the record is damaged, or if none of the keys
+    /// fits.
     pub fn decrypt(&self, record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let mut record = Message::parse(record)?;
         let algorithm = record.uint64(1);
@@ -115,7 +118,9 @@ fn open_secretbox(key: &Key, nonce: &[u8], sealed: &[u8]) -> Option<Zeroizing<Ve
     cipher.decrypt(&nonce.into(), sealed).ok().map(Zeroizing::new)
 }
 
-/// Decrypts a Fernet token, the record format of a swarm in FIPS mode (github.com/fernet/spec). The token is the base64 of a version, a timestamp, an IV, the AES-128-CBC ciphertext, and an HMAC-SHA256 of all these. The key's first half signs, and its second half encrypts.
+/// Decrypts a Fernet token, the record format of a swarm in FIPS mode (github.com/fernet/spec). The token is
+/// the base64 of a version, a timestamp, an IV, the AES-128-CBC ciphertext, and an HMAC-SHA256 of all these.
+/// The key's first half signs, and its second half encrypts.
 fn open_fernet(key: &Key, token: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     const VERSION: u8 = 0x80;
     let (signing, encrypting) = key.split_at(16);

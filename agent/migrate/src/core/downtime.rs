@@ -1,6 +1,8 @@
-//! Estimates the downtime of services during a migration. The figures come from the services' settings and from the running containers. `engine/downtime.rs` reads those without changing anything.
+//! Estimates the downtime of services during a migration. The figures come from the services' settings and
+//! from the running containers. `engine/downtime.rs` reads those without changing anything.
 //!
-//! The time that an application needs to start up or to shut down cleanly cannot be measured. The estimate points this out.
+//! The time that an application needs to start up or to shut down cleanly cannot be measured. The estimate
+//! points this out.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,13 +16,16 @@ use skep_orchestrator::state::{is_job, mode_of, replicas_of};
 const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const DEFAULT_HEALTH_INTERVAL: Duration = Duration::from_secs(30);
 const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
-/// The assumed time to stop a container that handles its stop signal, and to start a container if no start could be measured.
+/// The assumed time to stop a container that handles its stop signal, and to start a container if no start
+/// could be measured.
 const ASSUMED_START_STOP_TIME: Duration = Duration::from_secs(1);
-/// Longer start times are ignored. Swarm creates a restarted task's container at once but starts it only after the restart delay of 5 s, so such times are misleading.
+/// Longer start times are ignored. Swarm creates a restarted task's container at once but starts it only
+/// after the restart delay of 5 s, so such times are misleading.
 const MAX_MEASURED_START_TIME: Duration = Duration::from_millis(4500);
 /// Docker's assumed startup time, used if systemd has no record of it.
 const ASSUMED_DOCKER_START_TIME: Duration = Duration::from_secs(5);
-/// The assumed time for Skep to take over the socket, restore the swarm, elect a leader and load its eBPF programs.
+/// The assumed time for Skep to take over the socket, restore the swarm, elect a leader and load its eBPF
+/// programs.
 const ASSUMED_SKEP_START_TIME: Duration = Duration::from_secs(5);
 
 /// The measurements of one running container.
@@ -37,7 +42,8 @@ pub struct Container {
     pub start: Option<Duration>,
     /// The effective health check, including the image's settings.
     pub health: Option<HealthConfig>,
-    /// The time from the container's start to its first successful health check, if Docker still has that result.
+    /// The time from the container's start to its first successful health check, if Docker still has that
+    /// result.
     pub healthy_after: Option<Duration>,
 }
 
@@ -91,7 +97,8 @@ pub fn for_services(specs: &[&ServiceSpec], measured: &HostMeasurements) -> Down
     downtime
 }
 
-/// Estimates the downtime of a host that is migrated in place. Docker waits for all containers to stop, including standalone ones. `docker_start` is how long Docker's last start took.
+/// Estimates the downtime of a host that is migrated in place. Docker waits for all containers to stop,
+/// including standalone ones. `docker_start` is how long Docker's last start took.
 pub fn for_host(
     specs: &[&ServiceSpec],
     measured: &HostMeasurements,
@@ -146,7 +153,8 @@ fn add_start_time(downtime: &mut Downtime, specs: &[&ServiceSpec], measured: &Ho
         .collect();
     let count: u64 = specs.iter().map(|spec| task_count(spec)).sum();
     let times = measured.containers.iter().filter_map(|container| container.start);
-    // Containers that started together have slowed each other down, so the fastest start is the cost of one container.
+    // Containers that started together have slowed each other down, so the fastest start is the cost of one
+    // container.
     let one = times.filter(|time| *time < MAX_MEASURED_START_TIME).min();
     let rounds = u32::try_from(count.div_ceil(measured.cpus.max(1).into())).unwrap_or(u32::MAX);
     let source = if one.is_some() {
@@ -180,7 +188,8 @@ fn add_start_time(downtime: &mut Downtime, specs: &[&ServiceSpec], measured: &Ho
         .push("Not counted: the time that your programs need to finish and to get ready.".to_string());
 }
 
-/// Returns the number of tasks that must start on one host. Jobs count as zero, because nobody waits for them.
+/// Returns the number of tasks that must start on one host. Jobs count as zero, because nobody waits for
+/// them.
 fn task_count(spec: &ServiceSpec) -> u64 {
     match mode_of(spec) {
         _ if is_job(spec) => 0,
@@ -189,7 +198,8 @@ fn task_count(spec: &ServiceSpec) -> u64 {
     }
 }
 
-/// Estimates the time until the first successful health check, or returns `None` if the service has no health check. Docker runs the first check one interval after the start.
+/// Estimates the time until the first successful health check, or returns `None` if the service has no health
+/// check. Docker runs the first check one interval after the start.
 fn healthy_after(spec: &ServiceSpec, measured: &HostMeasurements) -> Option<Duration> {
     let own = || {
         measured

@@ -1,7 +1,8 @@
-//! Writes a stack file from the services and networks that the API shows (`skep stack export`). This is the inverse of the docker
-//! CLI's cli/compose/convert.
+//! Writes a stack file from the services and networks that the API shows (`skep stack export`). This is the
+//! inverse of the docker CLI's cli/compose/convert.
 //!
-//! Each setting is removed from the API's JSON when it is written to the file. Whatever remains is reported, so a setting that this module does not know is never dropped silently.
+//! Each setting is removed from the API's JSON when it is written to the file. Whatever remains is reported,
+//! so a setting that this module does not know is never dropped silently.
 
 mod declarations;
 mod service;
@@ -21,11 +22,13 @@ use values::{put, remaining, text};
 pub struct Export {
     /// The YAML text, without a trailing newline.
     pub file: String,
-    /// One sentence for each difference between the file and the running stack. The notes name settings, but never their values.
+    /// One sentence for each difference between the file and the running stack. The notes name settings, but
+    /// never their values.
     pub notes: Vec<String>,
 }
 
-/// `services` and `networks` are the responses of `/services` and `/networks`. Returns `None` if the stack has no service.
+/// `services` and `networks` are the responses of `/services` and `/networks`. Returns `None` if the stack
+/// has no service.
 pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Export> {
     let specs = services.iter().map(|service| &service["Spec"]);
     let mut specs: Vec<&Value> = specs

@@ -1,6 +1,10 @@
-//! Translates the rules in the iptables chain `DOCKER-USER` into values of `skep.ingress.allow`, and parses the option `--allow`.
+//! Translates the rules in the iptables chain `DOCKER-USER` into values of `skep.ingress.allow`, and parses
+//! the option `--allow`.
 //!
-//! Traffic to Skep's published ports bypasses that chain. So if a rule in the chain blocks a port, the migration would open that port. [`rule`] parses single rules, and [`host`] evaluates the rules of one host. This file combines ports and hosts. Where one allow list cannot express the rules, the user must decide with `--allow`.
+//! Traffic to Skep's published ports bypasses that chain. So if a rule in the chain blocks a port, the
+//! migration would open that port. [`rule`] parses single rules, and [`host`] evaluates the rules of one
+//! host. This file combines ports and hosts. Where one allow list cannot express the rules, the user must
+//! decide with `--allow`.
 
 pub mod host;
 pub mod rule;
@@ -51,7 +55,8 @@ pub struct Firewall {
     pub allowed: Vec<AllowRule>,
     /// The rules in `DOCKER-USER`, grouped by host. Empty if no rule can block a packet.
     pub rules: Vec<String>,
-    /// The plan's lines about each service whose rules cannot be translated. The migration must not start while there are any.
+    /// The plan's lines about each service whose rules cannot be translated. The migration must not start
+    /// while there are any.
     pub unresolved: Vec<String>,
 }
 
@@ -60,7 +65,8 @@ pub fn has_rules(host: &HostRules) -> bool {
     !Host::read(host).lines().is_empty()
 }
 
-/// Combines the rules of `hosts` with the user's `--allow` options. No service becomes more open than it was on any host, unless an option says so. An option without a service name replaces the whole translation.
+/// Combines the rules of `hosts` with the user's `--allow` options. No service becomes more open than it was
+/// on any host, unless an option says so. An option without a service name replaces the whole translation.
 ///
 /// The swarm's default admits only clients that all services admit, because a recreated service has no label.
 pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> Firewall {
@@ -100,7 +106,8 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
         if default != AddressSet::all() {
             firewall.allow(None, &default);
         } else if hosts.len() == 1 {
-            // Only a single host can do without the labels. Several hosts migrate in steps, and an earlier step may have set a default. An open service then needs its own label.
+            // Only a single host can do without the labels. Several hosts migrate in steps, and an earlier
+            // step may have set a default. An open service then needs its own label.
             firewall.allowed.clear();
         }
     }
@@ -109,7 +116,8 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
 }
 
 impl Firewall {
-    /// Adds the label for `service`, and a note if the user must decide. Returns the clients that may connect.
+    /// Adds the label for `service`, and a note if the user must decide. Returns the clients that may
+    /// connect.
     fn translate(&mut self, old: &OldSwarm, hosts: &[Host<'_>], service: &OldService) -> AddressSet {
         let name = &service.spec.name;
         let Verdict { clients, mut reasons } = Verdict::evaluate(hosts, &ports_of(old, service));
@@ -212,7 +220,8 @@ struct Verdict {
 }
 
 impl Verdict {
-    /// Evaluates `ports` on all hosts. Differences in IPv6 need no decision by the user, because Docker Swarm's routing mesh has no IPv6.
+    /// Evaluates `ports` on all hosts. Differences in IPv6 need no decision by the user, because Docker
+    /// Swarm's routing mesh has no IPv6.
     fn evaluate(hosts: &[Host<'_>], ports: &[(String, Port<'_>)]) -> Verdict {
         let mut v4 = AddressSet::all_v4();
         let mut v6 = AddressSet::all_v6();

@@ -1,4 +1,5 @@
-//! Defines which hosts forward which published ports while some hosts are in Docker Swarm and others in Skep. Every host gets the same table. `port_forwarding.rs` stores the table and turns it into firewall rules.
+//! Defines which hosts forward which published ports while some hosts are in Docker Swarm and others in Skep.
+//! Every host gets the same table. `port_forwarding.rs` stores the table and turns it into firewall rules.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ use super::firewall::rule::parse_addresses;
 /// If this service label is `false`, none of the service's ports are forwarded.
 pub const LABEL: &str = "skep.migrate.pass-on";
 
-/// Returns the ports of `service` that can be forwarded, with empty `from` and `to`. [`plan_notes`] lists the other ports.
+/// Returns the ports of `service` that can be forwarded, with empty `from` and `to`. [`plan_notes`] lists the
+/// other ports.
 pub fn forwardable_ports(state: &ClusterState, service: &Service) -> Vec<ForwardedPort> {
     let allowed = AllowLists::from_state(state).for_labels(&service.spec.labels);
     let forwarded = |port: &PortConfig| {
@@ -25,7 +27,8 @@ pub fn forwardable_ports(state: &ClusterState, service: &Service) -> Vec<Forward
             from: BTreeSet::new(),
             to: BTreeSet::new(),
             allowed: allowed.iter().map(|network| network.net()).collect(),
-            // Docker Swarm's routing mesh hides the client's address, so only services with ports in host mode can depend on it.
+            // Docker Swarm's routing mesh hides the client's address, so only services with ports in host
+            // mode can depend on it.
             needs_address: port.publish_mode() == PublishMode::Host,
         })
     };
@@ -56,7 +59,9 @@ fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static
     }
 }
 
-/// Whether `service` is a Traefik with a route that allows the hosts' addresses, but not those of Docker's routing mesh. In Docker Swarm, that route was closed to outside clients. In Skep, it would be open to any client whose connection a host forwards with its own source address.
+/// Whether `service` is a Traefik with a route that allows the hosts' addresses, but not those of Docker's
+/// routing mesh. In Docker Swarm, that route was closed to outside clients. In Skep, it would be open to any
+/// client whose connection a host forwards with its own source address.
 pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
     if !service.spec.task.container.image.contains("traefik") {
         return false;

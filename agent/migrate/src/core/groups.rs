@@ -1,4 +1,5 @@
-//! Finds the groups of stacks and services that must be migrated together. The overlay networks of Docker Swarm and of Skep are not connected, so services that share a network must run in the same swarm.
+//! Finds the groups of stacks and services that must be migrated together. The overlay networks of Docker
+//! Swarm and of Skep are not connected, so services that share a network must run in the same swarm.
 
 use std::collections::BTreeSet;
 use std::fmt;

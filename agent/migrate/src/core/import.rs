@@ -1,4 +1,6 @@
-//! Builds the commands that import translated services into a running Skep swarm, with the networks, secrets and configs that they need. All objects keep their ids. The commands are first applied to a copy of Skep's state, so that a rejection is known before the services stop in Docker Swarm.
+//! Builds the commands that import translated services into a running Skep swarm, with the networks, secrets
+//! and configs that they need. All objects keep their ids. The commands are first applied to a copy of Skep's
+//! state, so that a rejection is known before the services stop in Docker Swarm.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +35,8 @@ pub struct Import {
     pub skipped: Vec<String>,
 }
 
-/// Returns the initial state for the first migrated host. It keeps all networks, so that no new network takes one of their subnets.
+/// Returns the initial state for the first migrated host. It keeps all networks, so that no new network takes
+/// one of their subnets.
 pub fn without_services(state: &ClusterState) -> ClusterState {
     let mut state = state.clone();
     state.services.clear();
@@ -43,7 +46,9 @@ pub fn without_services(state: &ClusterState) -> ClusterState {
     state
 }
 
-/// Copies the services `ids` and their tasks from `from` into `state`, replacing existing ones. Also copies the networks, secrets and configs that they need. Addresses in the result may clash, so use it only for [`import`] and for undoing a migration.
+/// Copies the services `ids` and their tasks from `from` into `state`, replacing existing ones. Also copies
+/// the networks, secrets and configs that they need. Addresses in the result may clash, so use it only for
+/// [`import`] and for undoing a migration.
 pub fn copy_services(state: &mut ClusterState, from: &ClusterState, ids: &BTreeSet<String>) {
     for service in ids.iter().filter_map(|id| from.services.get(id)) {
         state.services.insert(service.id.clone(), service.clone());
@@ -74,7 +79,8 @@ fn needed_by(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
     networks.chain(references(&spec.task.container).map(|(_, reference)| &reference.id))
 }
 
-/// Returns the names of the services that exist in both swarms with different ids. A migration keeps ids, so such a service was deployed to the wrong swarm.
+/// Returns the names of the services that exist in both swarms with different ids. A migration keeps ids, so
+/// such a service was deployed to the wrong swarm.
 pub fn name_collisions(old: &ClusterState, skep: &ClusterState) -> Vec<String> {
     let services = old.services.values().filter(|service| {
         let same_name = skep.service_named(&service.spec.name);
@@ -83,7 +89,8 @@ pub fn name_collisions(old: &ClusterState, skep: &ClusterState) -> Vec<String> {
     services.map(|service| service.spec.name.clone()).collect()
 }
 
-/// Returns the commands that import the services `ids` from `from` into `skep`. A service that `skep` already has is updated to the spec in `from`.
+/// Returns the commands that import the services `ids` from `from` into `skep`. A service that `skep` already
+/// has is updated to the spec in `from`.
 ///
 /// # Errors
 /// Skep would reject one of the services, or an object that they need.
@@ -106,7 +113,8 @@ pub fn import(
             import.skipped.push(error.to_string());
         }
     }
-    // The scheduler runs between the commands. Pinned tasks go first, so that other tasks do not take the resources of their nodes.
+    // The scheduler runs between the commands. Pinned tasks go first, so that other tasks do not take the
+    // resources of their nodes.
     let mut services: Vec<_> = services().collect();
     services.sort_by_key(|service| {
         service

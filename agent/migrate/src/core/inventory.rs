@@ -1,5 +1,5 @@
-//! The task containers and volumes of one host, as its Docker Engine lists them. `prune_protection.rs` decides what to protect, and
-//! `baseline.rs` compares the tasks before and after a migration.
+//! The task containers and volumes of one host, as its Docker Engine lists them. `prune_protection.rs`
+//! decides what to protect, and `baseline.rs` compares the tasks before and after a migration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,8 @@ pub fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Returns the plan's section on the anonymous volumes of running tasks. `hosts` yields each host's name and inventory.
+/// Returns the plan's section on the anonymous volumes of running tasks. `hosts` yields each host's name and
+/// inventory.
 pub fn anonymous_volumes<'a>(hosts: impl IntoIterator<Item = (&'a str, &'a Inventory)>) -> Option<String> {
     let mut lines = BTreeSet::new();
     for (host, inventory) in hosts {

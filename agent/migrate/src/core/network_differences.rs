@@ -1,4 +1,6 @@
-//! Finds services and host rules that depend on details of container networking that differ under Skep. `skep migrate plan` lists them. The notes never quote an environment variable or an argument, because these may hold secrets.
+//! Finds services and host rules that depend on details of container networking that differ under Skep.
+//! `skep migrate plan` lists them. The notes never quote an environment variable or an argument, because
+//! these may hold secrets.
 
 use std::net::IpAddr;
 
@@ -142,7 +144,8 @@ fn gwbridge_subnets(routes: &str) -> Vec<IpNet> {
         .collect()
 }
 
-/// Whether the rule restricts or translates packets from `docker_gwbridge`. Skep accepts outgoing packets itself.
+/// Whether the rule restricts or translates packets from `docker_gwbridge`. Skep accepts outgoing packets
+/// itself.
 fn matches_outgoing(rule: &str, subnets: &[IpNet]) -> bool {
     let words: Vec<&str> = rule.split_whitespace().collect();
     let is_from_bridge = words.windows(3).any(|words| match *words {

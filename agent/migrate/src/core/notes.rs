@@ -1,10 +1,12 @@
-//! Notes that tell users what a migration loses, changes or leaves uncertain. A note names objects, but never contains secret data.
+//! Notes that tell users what a migration loses, changes or leaves uncertain. A note names objects, but never
+//! contains secret data.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-/// A kind of loss. Users accept each kind separately, so that accepting a harmless loss does not also accept a serious one.
+/// A kind of loss. Users accept each kind separately, so that accepting a harmless loss does not also accept
+/// a serious one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Loss {
     /// A whole service is lost.
@@ -15,7 +17,8 @@ pub enum Loss {
     Settings,
     /// A standalone container loses its overlay networks.
     Containers,
-    /// The swarm's latest changes may be lost, because files are damaged or a change is not known to be committed.
+    /// The swarm's latest changes may be lost, because files are damaged or a change is not known to be
+    /// committed.
     Changes,
     /// An unfinished rolling update is applied to all tasks at once.
     Updates,
@@ -90,7 +93,8 @@ pub fn lines(notes: &[Note]) -> Vec<String> {
 pub struct Notes {
     /// The objects and settings that are not migrated.
     pub left_behind: Vec<Note>,
-    /// The reasons why the result may differ from what ran: damaged files, unconfirmed changes, unfinished updates.
+    /// The reasons why the result may differ from what ran: damaged files, unconfirmed changes, unfinished
+    /// updates.
     pub uncertainties: Vec<Note>,
     /// The things that are migrated but behave differently.
     pub differences: Vec<String>,

@@ -1,4 +1,5 @@
-//! Formats the output of `skep migrate plan`. It lists what will be migrated or changed, which stacks belong together, and where data is stored.
+//! Formats the output of `skep migrate plan`. It lists what will be migrated or changed, which stacks belong
+//! together, and where data is stored.
 
 use std::collections::BTreeSet;
 
@@ -100,7 +101,8 @@ fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
     lines
 }
 
-/// Returns one line for each service with local volumes, and one for each service that uses directories or disks of the host.
+/// Returns one line for each service with local volumes, and one for each service that uses directories or
+/// disks of the host.
 fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
     let mut lines = Vec::new();
     for service in state.services.values() {

@@ -1,6 +1,7 @@
 //! Reads protobuf messages field by field, and remembers each field that is set but was not read.
 //!
-//! A generated decoder would skip unknown fields. A setting of a newer Docker Engine would then be lost without a warning.
+//! A generated decoder would skip unknown fields. A setting of a newer Docker Engine would then be lost
+//! without a warning.
 
 use prost::encoding::decode_varint;
 use skep_model::{Labels, Nanos};

@@ -1,6 +1,10 @@
-//! Decides which volumes and images a migration protects on a host, and which of them stay protected afterwards.
+//! Decides which volumes and images a migration protects on a host, and which of them stay protected
+//! afterwards.
 //!
-//! Pruning removes whatever no container uses, and a migration removes the containers of all tasks. A cleanup service that starts first would delete the data of the other services. So an idle container, called a *hold*, keeps the volumes and images in use meanwhile. A hold must be running, because `docker system prune` removes stopped containers first. `engine/holds.rs` creates the containers.
+//! Pruning removes whatever no container uses, and a migration removes the containers of all tasks. A cleanup
+//! service that starts first would delete the data of the other services. So an idle container, called a
+//! *hold*, keeps the volumes and images in use meanwhile. A hold must be running, because
+//! `docker system prune` removes stopped containers first. `engine/holds.rs` creates the containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +17,8 @@ use super::inventory::{Inventory, TaskContainer, is_anonymous};
 pub enum Hold {
     /// Local volumes, each with the task that used it, if any.
     LocalVolumes(BTreeMap<String, Option<String>>),
-    /// Plugin volumes and volumes with options. This hold is never started, because that would attach or mount them. `prune` leaves them alone.
+    /// Plugin volumes and volumes with options. This hold is never started, because that would attach or
+    /// mount them. `prune` leaves them alone.
     OtherVolumes(BTreeSet<String>),
     Image {
         id: String,
@@ -69,7 +74,8 @@ impl Hold {
     }
 }
 
-/// Returns the holds that the host needs besides the `existing` ones. `images` has the ids of the images that services refer to.
+/// Returns the holds that the host needs besides the `existing` ones. `images` has the ids of the images that
+/// services refer to.
 ///
 /// All named volumes are held, because a worker cannot know which of them a service needs.
 pub fn missing(inventory: &Inventory, images: &BTreeSet<String>, existing: &[Hold]) -> Vec<Hold> {
@@ -110,13 +116,16 @@ pub fn missing(inventory: &Inventory, images: &BTreeSet<String>, existing: &[Hol
     holds
 }
 
-/// Returns false for a stopped container if its service also has a running one. The stopped one may belong to an earlier version.
+/// Returns false for a stopped container if its service also has a running one. The stopped one may belong to
+/// an earlier version.
 fn is_current(inventory: &Inventory, task: &TaskContainer) -> bool {
     let mut running = inventory.tasks.iter().filter(|other| other.is_running);
     task.is_running || !running.any(|other| other.service_id == task.service_id)
 }
 
-/// Returns the holds that must remain after `holds` are released. They cover what a task's container used before and no container uses now, such as anonymous volumes and the volume of a finished job. `in_use` has the volumes and image ids of all other containers.
+/// Returns the holds that must remain after `holds` are released. They cover what a task's container used
+/// before and no container uses now, such as anonymous volumes and the volume of a finished job. `in_use` has
+/// the volumes and image ids of all other containers.
 pub fn retained(holds: &[Hold], in_use: &BTreeSet<String>) -> Vec<Hold> {
     let mut kept = Vec::new();
     let mut volumes = BTreeMap::new();

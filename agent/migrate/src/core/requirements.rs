@@ -1,4 +1,6 @@
-//! Determines what a service needs while its swarm is migrated host by host: which hosts have its data, which hosts can run it, and whether it may run in Docker Swarm and in Skep at the same time. `steps.rs` uses this to order the migration.
+//! Determines what a service needs while its swarm is migrated host by host: which hosts have its data, which
+//! hosts can run it, and whether it may run in Docker Swarm and in Skep at the same time. `steps.rs` uses
+//! this to order the migration.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +60,8 @@ fn holds_data(spec: &ServiceSpec, mount: &Mount) -> bool {
     }
 }
 
-/// Whether a task may need files in this mount that only its own host has. Read-only bind mounts of a global service do not count, because it runs on every host.
+/// Whether a task may need files in this mount that only its own host has. Read-only bind mounts of a global
+/// service do not count, because it runs on every host.
 fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
     let source = mount.source.as_str();
     match mount.kind() {
@@ -69,7 +72,8 @@ fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
         }
         MountKind::Bind => holds_data(spec, mount),
         MountKind::Volume => {
-            // The option `device` names either a directory or disk of the host, or a share such as `:/export` or `//server/share`.
+            // The option `device` names either a directory or disk of the host, or a share such as `:/export`
+            // or `//server/share`.
             let device = mount.volume.driver.options.get("device");
             let is_device = device.is_some_and(|path| path.starts_with('/') && !path.starts_with("//"));
             is_local_volume(mount) || is_device
@@ -109,7 +113,8 @@ pub fn may_overlap(spec: &ServiceSpec) -> bool {
     !has_data && !is_disabled(spec, OVERLAP_LABEL)
 }
 
-/// Returns the ids of the services that run in both swarms during the whole migration. Each task runs in the swarm that its host belongs to.
+/// Returns the ids of the services that run in both swarms during the whole migration. Each task runs in the
+/// swarm that its host belongs to.
 pub fn in_both_swarms(state: &ClusterState) -> BTreeSet<String> {
     let follows_hosts = |id: &String| {
         let spec = &state.services[id].spec;
@@ -121,7 +126,8 @@ pub fn in_both_swarms(state: &ClusterState) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the ids of the nodes that hold data which the service still needs. `state` is the translated swarm, and `tasks` are its old tasks.
+/// Returns the ids of the nodes that hold data which the service still needs. `state` is the translated
+/// swarm, and `tasks` are its old tasks.
 pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) -> BTreeSet<String> {
     let spec = &service.spec;
     let has_data = has_host_data(spec);

@@ -1,4 +1,6 @@
-//! Determines which swarm serves each service during a host-by-host migration, and builds the table by which the other hosts forward its published ports (`forwarded_ports.rs`). Both are derived from the current state of the two swarms, so a resumed migration gets the same result.
+//! Determines which swarm serves each service during a host-by-host migration, and builds the table by which
+//! the other hosts forward its published ports (`forwarded_ports.rs`). Both are derived from the current
+//! state of the two swarms, so a resumed migration gets the same result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -59,7 +61,9 @@ fn is_running(task: &Task) -> bool {
     task.status.state() == TaskState::Running
 }
 
-/// Returns the reason if the service `id` is not running in Skep yet. `before` says where services ran in Docker Swarm. A service that did not run there is not expected to run in Skep. Once one task runs, unassigned tasks are ignored, because they may be waiting for more hosts.
+/// Returns the reason if the service `id` is not running in Skep yet. `before` says where services ran in
+/// Docker Swarm. A service that did not run there is not expected to run in Skep. Once one task runs,
+/// unassigned tasks are ignored, because they may be waiting for more hosts.
 pub fn not_running(skep: &ClusterState, id: &str, before: &ServiceNodes) -> Option<String> {
     let service = skep.services.get(id)?;
     let ran_on = before.get(id)?;
@@ -96,7 +100,8 @@ pub fn not_running(skep: &ClusterState, id: &str, before: &ServiceNodes) -> Opti
     ))
 }
 
-/// Builds the forwarding table. `addresses` maps each node id to its address. A host-mode port is forwarded only by the hosts that served it according to `before`.
+/// Builds the forwarding table. `addresses` maps each node id to its address. A host-mode port is forwarded
+/// only by the hosts that served it according to `before`.
 pub fn forwarding_table(
     addresses: &BTreeMap<String, Ipv4Addr>,
     docker: &Side,
@@ -160,7 +165,8 @@ impl Side<'_> {
     }
 }
 
-/// Resolves conflicts between services that share a host-mode port. A host that serves the port does not forward it, and no host forwards it twice.
+/// Resolves conflicts between services that share a host-mode port. A host that serves the port does not
+/// forward it, and no host forwards it twice.
 fn resolve_conflicts(ports: &[ForwardedPort]) -> Vec<ForwardedPort> {
     let mut kept: Vec<ForwardedPort> = Vec::new();
     for port in ports.iter().filter(|port| !port.to.is_empty()) {
@@ -176,7 +182,9 @@ fn resolve_conflicts(ports: &[ForwardedPort]) -> Vec<ForwardedPort> {
     kept
 }
 
-/// Returns the reason if a service is not running in Docker Swarm after `undo`. Only services that ran in Skep's `last` state, or earlier in Docker Swarm (`before`), are checked. They are matched by name, because Docker gives restored services new ids.
+/// Returns the reason if a service is not running in Docker Swarm after `undo`. Only services that ran in
+/// Skep's `last` state, or earlier in Docker Swarm (`before`), are checked. They are matched by name, because
+/// Docker gives restored services new ids.
 pub fn not_running_after_undo(docker: &OldSwarm, last: &Backup, before: &ServiceNodes) -> Option<String> {
     let skep = &last.state;
     let in_skep = service_nodes_in_skep(skep);
@@ -193,7 +201,8 @@ pub fn not_running_after_undo(docker: &OldSwarm, last: &Backup, before: &Service
     expected.find_map(|service| not_running_in_docker(docker, service, last.created_at))
 }
 
-/// Returns the reason if the service is not running in Docker Swarm. Errors of tasks created before `since` are ignored.
+/// Returns the reason if the service is not running in Docker Swarm. Errors of tasks created before `since`
+/// are ignored.
 pub(super) fn not_running_in_docker(
     docker: &OldSwarm,
     service: &OldService,

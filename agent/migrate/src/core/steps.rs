@@ -1,6 +1,10 @@
-//! Splits the migration of a multi-host swarm into ordered steps. Workers go first, and the manager that runs the command goes last.
+//! Splits the migration of a multi-host swarm into ordered steps. Workers go first, and the manager that runs
+//! the command goes last.
 //!
-//! A group of services (`groups.rs`) runs in one of the two swarms. That swarm must have the group's data, and a host for each of its services (`requirements.rs`). Hosts are migrated together if splitting them would leave a group that neither swarm can run. The command executes the first step, rereads the old swarm, and plans again.
+//! A group of services (`groups.rs`) runs in one of the two swarms. That swarm must have the group's data,
+//! and a host for each of its services (`requirements.rs`). Hosts are migrated together if splitting them
+//! would leave a group that neither swarm can run. The command executes the first step, rereads the old
+//! swarm, and plans again.
 
 use std::collections::BTreeSet;
 
@@ -15,9 +19,11 @@ type Ids = BTreeSet<String>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The groups start in Skep, and are removed from Docker Swarm once they run there. They have no downtime.
+    /// The groups start in Skep, and are removed from Docker Swarm once they run there. They have no
+    /// downtime.
     Overlap(Vec<Group>),
-    /// The groups stop in Docker Swarm, the hosts (node ids) switch to Skep, and the groups start in Skep. Either list may be empty.
+    /// The groups stop in Docker Swarm, the hosts (node ids) switch to Skep, and the groups start in Skep.
+    /// Either list may be empty.
     Switch { hosts: Ids, groups: Vec<Group> },
 }
 
@@ -183,7 +189,8 @@ impl MigrationState<'_> {
         lacking.map(|node| node.id.clone())
     }
 
-    /// Whether one of the `moved` nodes can run the service. Until an old manager has been migrated, a former worker manages Skep's swarm. That node does not meet the constraint `node.role==worker`.
+    /// Whether one of the `moved` nodes can run the service. Until an old manager has been migrated, a former
+    /// worker manages Skep's swarm. That node does not meet the constraint `node.role==worker`.
     fn has_host(&self, spec: &ServiceSpec, moved: &Ids) -> bool {
         let nodes = || self.nodes.iter().filter(|node| moved.contains(&node.id));
         let hosts: Vec<&Node> = nodes().filter(|node| can_run_on(spec, node)).collect();

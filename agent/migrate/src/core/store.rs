@@ -1,9 +1,10 @@
-//! Rebuilds swarmkit's store from one manager's files. Loads the newest readable snapshot, and then replays the Raft log. Reports what
-//! is damaged or uncertain.
+//! Rebuilds swarmkit's store from one manager's files. Loads the newest readable snapshot, and then replays
+//! the Raft log. Reports what is damaged or uncertain.
 //!
-//! A log entry counts as committed if the manager knew of the commit, or if the swarm had no other manager. Later entries may or may
-//! not have reached a majority. Even a healthy swarm's last change is often uncertain, because etcd saves the commit index only with
-//! the next entry. The formats are in swarmkit's api/snapshot.proto and api/raft.proto.
+//! A log entry counts as committed if the manager knew of the commit, or if the swarm had no other manager.
+//! Later entries may or may not have reached a majority. Even a healthy swarm's last change is often
+//! uncertain, because etcd saves the commit index only with the next entry. The formats are in swarmkit's
+//! api/snapshot.proto and api/raft.proto.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +66,8 @@ pub enum Kind {
     Extension,
 }
 
-/// Each kind with its display name, its field number in a `StoreSnapshot`, and its field number in a `StoreAction`.
+/// Each kind with its display name, its field number in a `StoreSnapshot`, and its field number in a
+/// `StoreAction`.
 const KINDS: [(Kind, &str, u64, u64); 10] = [
     (Kind::Cluster, "swarm", 5, 6),
     (Kind::Node, "node", 1, 2),
@@ -237,7 +239,8 @@ impl Store {
         Some(())
     }
 
-    /// Whether an action changes settings. Other actions only record observed state, which is valid even if it was never committed.
+    /// Whether an action changes settings. Other actions only record observed state, which is valid even if
+    /// it was never committed.
     fn changes_settings(&self, key: &(Kind, String), verb: u64, object: &[u8]) -> bool {
         let is_same = |known: &Zeroizing<Vec<u8>>| field(known, 3) == field(object, 3);
         key.0 != Kind::Task && (verb == REMOVE || !self.objects.get(key).is_some_and(is_same))

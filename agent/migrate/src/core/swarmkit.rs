@@ -1,6 +1,9 @@
-//! Converts the old swarm's objects to Skep's types. Decides what happens to an object with an unknown or unsupported setting.
+//! Converts the old swarm's objects to Skep's types. Decides what happens to an object with an unknown or
+//! unsupported setting.
 //!
-//! The readers in the submodules use the field numbers from swarmkit's api/objects.proto, specs.proto and types.proto. They produce the same values as Docker's API (moby daemon/cluster/convert), so that the next `docker stack deploy` changes nothing.
+//! The readers in the submodules use the field numbers from swarmkit's api/objects.proto, specs.proto and
+//! types.proto. They produce the same values as Docker's API (moby daemon/cluster/convert), so that the next
+//! `docker stack deploy` changes nothing.
 
 mod cluster;
 mod common;
@@ -97,7 +100,8 @@ impl<'a> ObjectReader<'a> {
         value
     }
 
-    /// Reads an object, or returns `None` if it has an unsupported or unreadable setting. Unknown settings are only noted.
+    /// Reads an object, or returns `None` if it has an unsupported or unreadable setting. Unknown settings
+    /// are only noted.
     fn read_strict<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> Option<T> {
         let (value, remarks) = protobuf::read(self.object, reader);
         let is_usable = remarks

@@ -1,7 +1,9 @@
-//! Builds Skep's state from the old Docker swarm, keeping all ids. Every object is validated and applied like an API request, so all invariants hold. Rejected objects are reported. `translate/services.rs` translates the services.
+//! Builds Skep's state from the old Docker swarm, keeping all ids. Every object is validated and applied like
+//! an API request, so all invariants hold. Rejected objects are reported. `translate/services.rs` translates
+//! the services.
 //!
-//! The result is a backup, which the agent restores. The local host is then the only manager, and waits for the other nodes
-//! (`control/orchestrator/src/awaited_nodes.rs`).
+//! The result is a backup, which the agent restores. The local host is then the only manager, and waits for
+//! the other nodes (`control/orchestrator/src/awaited_nodes.rs`).
 
 mod builder;
 mod history;
@@ -28,7 +30,8 @@ use super::swarmkit::OldSwarm;
 /// The network drivers that Skep knows. With any other driver, each node creates its own local network.
 const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "null"];
 
-/// `skep migrate run` drains a single host before it stops Docker. This node label records the availability from before the drain.
+/// `skep migrate run` drains a single host before it stops Docker. This node label records the availability
+/// from before the drain.
 pub const AVAILABILITY_LABEL: &str = "skep.migrate.availability";
 
 pub struct Translation {
@@ -45,7 +48,8 @@ pub enum TranslateError {
     NoService(String),
 }
 
-/// Finds the old node with this host name or id. If a host joined several times and has several nodes, the one in use is preferred.
+/// Finds the old node with this host name or id. If a host joined several times and has several nodes, the
+/// one in use is preferred.
 pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
     let named = old
         .nodes
@@ -58,7 +62,8 @@ pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
 }
 
 /// # Errors
-/// Skep rejects the swarm's settings or a node, or `start.allowed` names an unknown service. Other rejected objects are only noted as lost.
+/// Skep rejects the swarm's settings or a node, or `start.allowed` names an unknown service. Other rejected
+/// objects are only noted as lost.
 pub fn translate(old: &OldSwarm, start: &TranslateOptions) -> Result<Translation, TranslateError> {
     let old = &*before_drain(old);
     let firewall = firewall::combine(old, &start.firewalls, &start.allowed);
@@ -123,14 +128,16 @@ fn before_drain(old: &OldSwarm) -> Cow<'_, OldSwarm> {
 }
 
 impl Builder<'_> {
-    /// Applies a change whose rejection fails the whole translation. `id` identifies the object for the error message.
+    /// Applies a change whose rejection fails the whole translation. `id` identifies the object for the error
+    /// message.
     fn apply_required(&mut self, id: &str, change: Change) -> Result<(), TranslateError> {
         let what = self.title(id);
         self.apply(change)
             .map_err(|reason| TranslateError::Refused { what, reason })
     }
 
-    /// Creates the swarm and its nodes. All nodes are ready and active at first, so that they can be given the history of their tasks.
+    /// Creates the swarm and its nodes. All nodes are ready and active at first, so that they can be given
+    /// the history of their tasks.
     fn create_swarm(&mut self) -> Result<(), TranslateError> {
         let old = self.old;
         let own_id = &self.options.node_id;
@@ -177,7 +184,8 @@ impl Builder<'_> {
             .iter()
             .filter(|network| builtin(network).is_none())
             .collect();
-        // Docker accepts two networks with the same subnet, but Skep rejects the second. So the networks in use are created first.
+        // Docker accepts two networks with the same subnet, but Skep rejects the second. So the networks in
+        // use are created first.
         networks.sort_by_cached_key(|network| Reverse(usage(old, network)));
         for network in networks {
             let id = network.id.clone();
@@ -259,7 +267,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Removes the dead nodes that rejoined hosts have left behind under the same name. Such a node is kept only if a task has data on it.
+    /// Removes the dead nodes that rejoined hosts have left behind under the same name. Such a node is kept
+    /// only if a task has data on it.
     fn remove_superseded_nodes(&mut self) -> Result<(), TranslateError> {
         let old = self.old;
         for node in old.nodes.iter().filter(|node| node.state() == NodeState::Down) {
@@ -284,7 +293,8 @@ impl Builder<'_> {
     }
 }
 
-/// Returns a sort key: whether this is the ingress network, how many tasks have run on it, and how many services use it.
+/// Returns a sort key: whether this is the ingress network, how many tasks have run on it, and how many
+/// services use it.
 fn usage(old: &OldSwarm, network: &Network) -> (bool, usize, usize) {
     let tasks = old
         .tasks

@@ -1,7 +1,9 @@
-//! Compares Skep's state with a Docker swarm, for `skep migrate undo`. The result is a list of steps that make the Docker swarm match Skep, and notes on what cannot be migrated back. `engine/write_back.rs` executes the steps through the Engine API.
+//! Compares Skep's state with a Docker swarm, for `skep migrate undo`. The result is a list of steps that
+//! make the Docker swarm match Skep, and notes on what cannot be migrated back. `engine/write_back.rs`
+//! executes the steps through the Engine API.
 //!
-//! Objects are matched by name, because Docker chooses the ids of new objects. The steps can be interrupted anywhere: the next
-//! comparison finds what is still to do.
+//! Objects are matched by name, because Docker chooses the ids of new objects. The steps can be interrupted
+//! anywhere: the next comparison finds what is still to do.
 
 mod desired;
 mod normalized;
@@ -29,7 +31,8 @@ use super::translate::{TranslateError, TranslateOptions, translate};
 /// # Errors
 /// Skep rejects the settings or a node of the Docker swarm, so the two cannot be compared.
 pub fn compare(skep: &ClusterState, docker: &OldSwarm, scope: &Scope) -> Result<Difference, TranslateError> {
-    // Compare only the objects that can be migrated. The others are missing from Skep although nobody removed them.
+    // Compare only the objects that can be migrated. The others are missing from Skep although nobody removed
+    // them.
     let start = TranslateOptions {
         node_id: docker.read_from.clone(),
         ..TranslateOptions::default()
@@ -61,13 +64,15 @@ struct Comparison<'a> {
     current: &'a NormalizedState,
     desired: &'a DesiredState,
     scope: &'a Scope,
-    /// The networks, secrets and configs that are removed from Docker. No service may use them at that moment.
+    /// The networks, secrets and configs that are removed from Docker. No service may use them at that
+    /// moment.
     replaced: BTreeSet<Dependency>,
     difference: Difference,
 }
 
 impl Comparison<'_> {
-    /// Whether Docker has an object with this title, such as `secret key`. Objects that could not be migrated count too.
+    /// Whether Docker has an object with this title, such as `secret key`. Objects that could not be migrated
+    /// count too.
     fn exists(&self, title: &str) -> bool {
         self.docker.titles.values().any(|known| known == title)
     }
@@ -185,9 +190,11 @@ impl Comparison<'_> {
         }
     }
 
-    /// Adds the steps for one service. A service whose tasks change is stopped first, because a rolling update would let old tasks run on the new version's data.
+    /// Adds the steps for one service. A service whose tasks change is stopped first, because a rolling
+    /// update would let old tasks run on the new version's data.
     ///
-    /// A service is recreated if its mode changes or if it uses the deprecated network list, because Docker cannot update those. Jobs are recreated too, because every update runs a job again.
+    /// A service is recreated if its mode changes or if it uses the deprecated network list, because Docker
+    /// cannot update those. Jobs are recreated too, because every update runs a job again.
     fn reconcile_service(&mut self, spec: ServiceSpec, existing: Option<&ServiceSpec>, must_stop: bool) {
         let exists = self.exists(&format!("service {}", spec.name));
         let mut originals = self.docker.services.iter();
@@ -221,7 +228,8 @@ impl Comparison<'_> {
         spec.labels
             .extend(skeps.map(|(key, value)| (key.clone(), value.clone())));
         spec.ca.force_rotate = own.ca.force_rotate;
-        // Never turn autolock on. Docker would generate a new unlock key, which would be lost in a crash at that moment.
+        // Never turn autolock on. Docker would generate a new unlock key, which would be lost in a crash at
+        // that moment.
         spec.encryption.auto_lock_managers &= own.encryption.auto_lock_managers;
         if spec != own {
             self.difference.steps.push(Step::UpdateSwarm(spec));

@@ -1,7 +1,8 @@
-//! Reads etcd's file formats: the write-ahead log, and the wrapper around a snapshot. This file does not decrypt the contents.
+//! Reads etcd's file formats: the write-ahead log, and the wrapper around a snapshot. This file does not
+//! decrypt the contents.
 //!
-//! A log is a series of length-prefixed records, followed by zeros. Each record has the CRC-32C of all records so far. See etcd's
-//! server/storage/wal/decoder.go and server/etcdserver/api/snap/snapshotter.go.
+//! A log is a series of length-prefixed records, followed by zeros. Each record has the CRC-32C of all
+//! records so far. See etcd's server/storage/wal/decoder.go and server/etcdserver/api/snap/snapshotter.go.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,8 @@ pub struct Log<'a> {
 impl<'a> Log<'a> {
     /// Adds the next file. A damaged record is skipped, because a snapshot may make the record unnecessary.
     pub fn read(&mut self, name: &str, file: &'a [u8]) {
-        // etcd fills a new file with 64 MB of zeros. Comparing whole blocks skips them much faster than looking at each byte.
+        // etcd fills a new file with 64 MB of zeros. Comparing whole blocks skips them much faster than
+        // looking at each byte.
         let blocks = file
             .chunks(4096)
             .rposition(|block| *block != [0; 4096][..block.len()]);

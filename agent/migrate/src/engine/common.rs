@@ -1,5 +1,6 @@
-//! Steps that the `skep migrate` commands share. The commands read the old swarm's files, using that swarm's unlock key, and ask the
-//! user for confirmation. They then pass the translated swarm to the agent, which restores it like a backup.
+//! Steps that the `skep migrate` commands share. The commands read the old swarm's files, using that swarm's
+//! unlock key, and ask the user for confirmation. They then pass the translated swarm to the agent, which
+//! restores it like a backup.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +31,8 @@ use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{TranslateOptions, Translation, translate};
 use crate::io::swarm_dir;
 
-/// Holds Docker's data root from when `skep migrate` last stopped Docker. It need not survive a reboot, after which Docker runs again.
+/// Holds Docker's data root from when `skep migrate` last stopped Docker. It need not survive a reboot, after
+/// which Docker runs again.
 const DATA_ROOT_FILE: &str = "/run/skep-migrate.data-root";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -41,7 +43,8 @@ pub struct SourceOptions {
     /// Also include the last changes, which a majority of the old managers may not have confirmed
     #[arg(long)]
     with_unconfirmed: bool,
-    /// Who may connect to published ports, in place of what the rules in DOCKER-USER say: `all`, or networks separated by commas. Can be repeated
+    /// Who may connect to published ports, in place of what the rules in DOCKER-USER say: `all`, or networks
+    /// separated by commas. Can be repeated
     #[arg(long, value_name = "[SERVICE=]NETWORKS")]
     allow: Vec<AllowRule>,
 }
@@ -62,7 +65,8 @@ pub struct ConsentOptions {
     /// Do not ask
     #[arg(short, long)]
     pub yes: bool,
-    /// Continue although the plan lists these kinds of loss, such as `containers,jobs`. The plan shows the kinds in brackets
+    /// Continue although the plan lists these kinds of loss, such as `containers,jobs`. The plan shows the
+    /// kinds in brackets
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     pub accept_loss: Vec<Loss>,
 }
@@ -78,8 +82,8 @@ pub async fn docker_swarm_dir() -> PathBuf {
     root.join("swarm")
 }
 
-/// Call this before Docker is stopped. A stopped Engine cannot be asked for its data root, and its settings lack one that is set by
-/// `dockerd --data-root`.
+/// Call this before Docker is stopped. A stopped Engine cannot be asked for its data root, and its settings
+/// lack one that is set by `dockerd --data-root`.
 pub async fn remember_data_root() -> anyhow::Result<()> {
     let root = Engine::new(engine_socket(None)).info().await?.data_root;
     disk::replace_unsynced(Path::new(DATA_ROOT_FILE), root.as_os_str().as_encoded_bytes())
@@ -91,7 +95,8 @@ pub fn is_in_docker_swarm(swarm_dir: &Path) -> bool {
     swarm_dir.join("docker-state.json").exists()
 }
 
-/// Who may connect to published ports, and which host has which volumes. A multi-host migration persists this, because a host can lose its firewall rules in a restart.
+/// Who may connect to published ports, and which host has which volumes. A multi-host migration persists
+/// this, because a host can lose its firewall rules in a restart.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct TranslationInputs {
     pub allow: Vec<AllowRule>,
@@ -173,7 +178,8 @@ impl SwarmReader {
         })
     }
 
-    /// Switches to reading a running swarm whose services leave it one after the other. Returns `choices` with the user's options added.
+    /// Switches to reading a running swarm whose services leave it one after the other. Returns `choices`
+    /// with the user's options added.
     pub fn follow(&mut self, mut choices: TranslationInputs) -> TranslationInputs {
         choices
             .allow
@@ -186,7 +192,8 @@ impl SwarmReader {
         choices
     }
 
-    /// Checks whether this host's Docker swarm has a leader, which will confirm its last change. The files alone cannot show that.
+    /// Checks whether this host's Docker swarm has a leader, which will confirm its last change. The files
+    /// alone cannot show that.
     pub async fn detect_leader(&mut self, swarm_dir: &Path) {
         self.has_leader =
             is_in_docker_swarm(swarm_dir) && EngineApi(&engine_socket(None)).get("/nodes").await.is_ok();

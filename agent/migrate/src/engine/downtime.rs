@@ -1,4 +1,6 @@
-//! Measures the factors that determine a migration's downtime: which containers ignore their stop signal, how long they took to start and to become healthy, which images are missing, and how long Docker took to start. Changes nothing. `core/downtime.rs` computes the estimate.
+//! Measures the factors that determine a migration's downtime: which containers ignore their stop signal, how
+//! long they took to start and to become healthy, which images are missing, and how long Docker took to
+//! start. Changes nothing. `core/downtime.rs` computes the estimate.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -34,7 +36,8 @@ pub async fn estimate_in_place(state: &ClusterState) -> anyhow::Result<Downtime>
     ))
 }
 
-/// Inspects the running containers of this host, and checks which images of `specs` are missing. `socket` is the Docker Engine's.
+/// Inspects the running containers of this host, and checks which images of `specs` are missing. `socket` is
+/// the Docker Engine's.
 ///
 /// # Errors
 /// When the Docker Engine does not answer.
@@ -96,8 +99,9 @@ fn measure_container(inspected: &Value) -> Container {
     }
 }
 
-/// The first process of a container gets a signal only if it has a handler for it, or has blocked it in order to wait for it
-/// (pid_namespaces(7)). `status` is the process's file in `/proc`. Returns false if that file or the signal is unknown.
+/// The first process of a container gets a signal only if it has a handler for it, or has blocked it in order
+/// to wait for it (pid_namespaces(7)). `status` is the process's file in `/proc`. Returns false if that file
+/// or the signal is unknown.
 fn ignores_signal(status: &str, signal: &str) -> bool {
     let name = format!("SIG{}", signal.to_uppercase().trim_start_matches("SIG"));
     let number = signal

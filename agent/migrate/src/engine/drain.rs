@@ -1,5 +1,6 @@
-//! Stops the tasks of a single host by draining its node, so that each task gets its stop signal and its grace period. Docker kills
-//! containers after 10 s when it stops, and `docker swarm leave` kills them at once.
+//! Stops the tasks of a single host by draining its node, so that each task gets its stop signal and its
+//! grace period. Docker kills containers after 10 s when it stops, and `docker swarm leave` kills them at
+//! once.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a manager may take to accept an update of its node.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Drains the node of a Docker swarm. The same update saves the node's availability in a label, for the translation and for [`undo`].
+/// Drains the node of a Docker swarm. The same update saves the node's availability in a label, for the
+/// translation and for [`undo`].
 pub async fn in_docker(old: &OldSwarm) -> anyhow::Result<()> {
     say!("stopping the tasks in Docker Swarm");
     update_docker_node(old, |spec| {

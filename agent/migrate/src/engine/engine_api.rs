@@ -1,4 +1,5 @@
-//! Sends JSON requests to a Docker Engine. The requests specify no API version, so that the Engine accepts all fields that it knows. A typed client would drop unknown fields.
+//! Sends JSON requests to a Docker Engine. The requests specify no API version, so that the Engine accepts
+//! all fields that it knows. A typed client would drop unknown fields.
 
 use std::path::Path;
 use std::time::Duration;

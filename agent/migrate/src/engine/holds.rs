@@ -1,5 +1,6 @@
-//! Creates and removes the containers that protect this host's volumes and images from `docker system prune` during a migration.
-//! `core/prune_protection.rs` decides what they hold. Each container's label describes its hold, so there is no other state.
+//! Creates and removes the containers that protect this host's volumes and images from `docker system prune`
+//! during a migration. `core/prune_protection.rs` decides what they hold. Each container's label describes
+//! its hold, so there is no other state.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -34,7 +35,8 @@ pub fn images_of(state: &ClusterState) -> BTreeSet<String> {
     images.filter(|image| !image.starts_with("skep-own:")).collect()
 }
 
-/// Protects this host's volumes, the images of its tasks, and these `images`, until [`release`]. Returns the host's inventory. Idempotent, even after an error.
+/// Protects this host's volumes, the images of its tasks, and these `images`, until [`release`]. Returns the
+/// host's inventory. Idempotent, even after an error.
 pub async fn acquire(images: &BTreeSet<String>) -> anyhow::Result<Inventory> {
     let inventory = inventory::read().await?;
     let existing = parse_holds(&inventory::containers().await?)?;
@@ -73,7 +75,8 @@ async fn acquire_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
     }
 }
 
-/// Removes the holds. Volumes and images that lost their container in the migration get a stopped container, and are listed.
+/// Removes the holds. Volumes and images that lost their container in the migration get a stopped container,
+/// and are listed.
 pub async fn release() -> anyhow::Result<()> {
     let containers = inventory::containers().await?;
     let holds = parse_holds(&containers)?;
@@ -175,8 +178,8 @@ fn container_body(hold: &Hold) -> Value {
     })
 }
 
-/// A container that runs the host's `sleep` with the host's libraries, so that no program of the image runs. Docker starts it before it
-/// serves its API or starts any task.
+/// A container that runs the host's `sleep` with the host's libraries, so that no program of the image runs.
+/// Docker starts it before it serves its API or starts any task.
 fn idle_container(hold: &Hold) -> anyhow::Result<Value> {
     let mut body = container_body(hold);
     body["Labels"] = json!({LABEL: serde_json::to_string(hold)?});

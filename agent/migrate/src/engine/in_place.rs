@@ -1,6 +1,8 @@
 //! `skep migrate run` converts a single-host swarm to Skep in place, and `undo.rs` converts it back.
 //!
-//! The host never leaves the Docker swarm. Its tasks and Docker are stopped, and the `swarm` directory is renamed. That rename alone decides whether Docker or Skep runs the swarm, so both commands can be repeated after a crash. Nothing of the old swarm is deleted.
+//! The host never leaves the Docker swarm. Its tasks and Docker are stopped, and the `swarm` directory is
+//! renamed. That rename alone decides whether Docker or Skep runs the swarm, so both commands can be repeated
+//! after a crash. Nothing of the old swarm is deleted.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -164,7 +166,8 @@ async fn leave_docker(
     Err(error.context("this host stays in the Docker swarm"))
 }
 
-/// Lets Docker Swarm start its tasks again, waits for those that ran before, and removes what the migration has left.
+/// Lets Docker Swarm start its tasks again, waits for those that ran before, and removes what the migration
+/// has left.
 pub async fn resume_docker_swarm(reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
     drain::undo(&reader.read_quietly(swarm_dir)?).await?;
     let file = BaselineFile::beside(swarm_dir);
@@ -195,7 +198,8 @@ fn only_node(old: &OldSwarm) -> anyhow::Result<&Node> {
     }
 }
 
-/// Uses the old manager's address, unless the user has specified another. Detects a wrong address before Docker is stopped.
+/// Uses the old manager's address, unless the user has specified another. Detects a wrong address before
+/// Docker is stopped.
 fn keep_address(node: &Node, addresses: &mut AddressOptions) -> anyhow::Result<()> {
     if !addresses.advertise.is_empty() {
         return Ok(());
@@ -212,7 +216,8 @@ fn keep_address(node: &Node, addresses: &mut AddressOptions) -> anyhow::Result<(
     Ok(())
 }
 
-/// Reads the stopped swarm again, because somebody may have deployed meanwhile. Then renames its directory, so that Docker no longer finds it.
+/// Reads the stopped swarm again, because somebody may have deployed meanwhile. Then renames its directory,
+/// so that Docker no longer finds it.
 fn detach_swarm_dir(
     reader: &mut SwarmReader,
     swarm_dir: &Path,
@@ -241,7 +246,8 @@ pub async fn agent_info() -> anyhow::Result<Value> {
     }
 }
 
-/// Returns the path and the contents of the file that lists the standalone containers that ran before Docker was stopped.
+/// Returns the path and the contents of the file that lists the standalone containers that ran before Docker
+/// was stopped.
 async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
     let path = docker_swarm_dir().await.with_file_name("swarm.plain-containers");
     let names =
@@ -253,7 +259,8 @@ async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
     Ok((path, names))
 }
 
-/// Stops Docker. First records the running standalone containers on disk, so that [`start_plain_containers`] finds them even after a crash.
+/// Stops Docker. First records the running standalone containers on disk, so that [`start_plain_containers`]
+/// finds them even after a crash.
 pub async fn stop_docker() -> anyhow::Result<()> {
     // An earlier attempt may have stopped Docker.
     start_docker().await?;
@@ -282,7 +289,8 @@ pub async fn start_docker() -> anyhow::Result<()> {
     systemctl(&["start", "docker.socket", "docker.service"]).await
 }
 
-/// Starts Docker, and the containers that [`stop_docker`] has recorded. Docker itself starts only containers with a restart policy. A container that fails to start is reported, and the migration continues.
+/// Starts Docker, and the containers that [`stop_docker`] has recorded. Docker itself starts only containers
+/// with a restart policy. A container that fails to start is reported, and the migration continues.
 pub async fn start_plain_containers() -> anyhow::Result<()> {
     start_docker().await?;
     let (engine, (path, names)) = (Engine::new(engine_socket(None)), plain_containers().await?);

@@ -1,12 +1,16 @@
-//! `skep migrate run` for a swarm of several hosts. Migrates them one after the other, coordinated by one old manager, which goes last.
+//! `skep migrate run` for a swarm of several hosts. Migrates them one after the other, coordinated by one old
+//! manager, which goes last.
 //!
 //! In reading order:
-//! - `crate::core::steps` orders the steps, and `multi_host/format.rs` describes them (`plan`, `status`, the summary).
+//! - `crate::core::steps` orders the steps, and `multi_host/format.rs` describes them (`plan`, `status`, the
+//!   summary).
 //! - `multi_host/record.rs` persists the progress between two runs.
-//! - `multi_host/connection.rs` connects to a host through SSH, and `multi_host/serve.rs` handles the requests of `multi_host/protocol.rs` there.
+//! - `multi_host/connection.rs` connects to a host through SSH, and `multi_host/serve.rs` handles the
+//!   requests of `multi_host/protocol.rs` there.
 //! - `multi_host/migrator.rs` polls both swarms, and keeps the hosts' port forwarding up to date.
 //! - `multi_host/baseline.rs` records the running tasks before each step, and compares them at the end.
-//! - `multi_host/step.rs` executes a step, and `multi_host/undo.rs` rolls back. Both change roles in the old swarm through `multi_host/roles.rs`.
+//! - `multi_host/step.rs` executes a step, and `multi_host/undo.rs` rolls back. Both change roles in the old
+//!   swarm through `multi_host/roles.rs`.
 
 mod baseline;
 mod connection;
@@ -57,8 +61,8 @@ const RESUME_HINT: &str =
 
 #[derive(Debug, clap::Args)]
 pub struct SshOptions {
-    /// The command that reaches another host as root, with {address} or {name} in the place of the host. For example:
-    /// 'ssh admin@{name} sudo' [default: ssh root@{address}]
+    /// The command that reaches another host as root, with {address} or {name} in the place of the host. For
+    /// example: 'ssh admin@{name} sudo' [default: ssh root@{address}]
     #[arg(long, value_name = "COMMAND")]
     ssh: Option<String>,
 }
@@ -70,7 +74,8 @@ pub fn is_multi_host(swarm_dir: &Path, reader: &mut SwarmReader) -> anyhow::Resu
         || (is_in_docker && reader.read_quietly(swarm_dir)?.nodes.len() > 1))
 }
 
-/// Connects to all hosts. Resumes the migration that this host has begun, or else prepares a new one. Changes nothing.
+/// Connects to all hosts. Resumes the migration that this host has begun, or else prepares a new one. Changes
+/// nothing.
 async fn open(
     swarm_dir: PathBuf,
     mut reader: SwarmReader,
@@ -121,7 +126,8 @@ async fn open(
     Ok(migrator)
 }
 
-/// The addresses come from Docker's API. The files often have 0.0.0.0 or 127.0.0.1 as the address of a manager.
+/// The addresses come from Docker's API. The files often have 0.0.0.0 or 127.0.0.1 as the address of a
+/// manager.
 async fn hosts_of(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
     let listed = EngineApi(&engine_socket(None)).get("/nodes").await;
     let listed = listed.context(
@@ -166,7 +172,8 @@ fn lock() -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// `skep migrate plan`. If a host is not ready for the migration, the plan is still shown, and the command fails.
+/// `skep migrate plan`. If a host is not ready for the migration, the plan is still shown, and the command
+/// fails.
 pub async fn plan(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptions) -> anyhow::Result<()> {
     match open(swarm_dir.clone(), reader.clone(), ssh_options).await {
         Ok(mut migrator) => {
@@ -299,7 +306,8 @@ pub async fn run(
     }
 }
 
-/// The plan does not know where an unmigrated service has its data. A drain could start that service on an empty volume.
+/// The plan does not know where an unmigrated service has its data. A drain could start that service on an
+/// empty volume.
 fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
     let old = &observed.old;
     let is_safe = |id: &String| {
@@ -329,7 +337,8 @@ async fn run_steps(
     consent: &ConsentOptions,
     until: Option<&str>,
 ) -> anyhow::Result<()> {
-    // A service that does not start stops the migration once. The user decides whether to continue without it.
+    // A service that does not start stops the migration once. The user decides whether to continue without
+    // it.
     let mut has_stepped = false;
     loop {
         if let Phase::Switching { hosts, services } = migrator.record.phase.clone() {
@@ -377,7 +386,8 @@ async fn run_steps(
     }
 }
 
-/// Why the last step is not finished: a migrated service does not run, or Docker Swarm is still replacing tasks of a drained host.
+/// Why the last step is not finished: a migrated service does not run, or Docker Swarm is still replacing
+/// tasks of a drained host.
 fn pending_reason(observed: &ObservedState, record: &MigrationRecord) -> Option<String> {
     let docker = &observed.docker.backup.state.services;
     let moved = observed

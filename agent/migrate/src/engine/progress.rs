@@ -1,5 +1,5 @@
-//! `skep migrate status`: shows how many tasks run after a migration, and why the other tasks do not run. Also prints the join command
-//! for each host of the old swarm.
+//! `skep migrate status`: shows how many tasks run after a migration, and why the other tasks do not run.
+//! Also prints the join command for each host of the old swarm.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,8 +111,9 @@ fn is_waiting(task: &Value) -> bool {
     is_wanted && !matches!(task["Status"]["State"].as_str(), Some("running" | "complete"))
 }
 
-/// Returns a line for each task that should run but does not, and for each task that has failed and has no successor. A task that
-/// waits for its restart has no error of its own, so the error of its predecessor is the reason.
+/// Returns a line for each task that should run but does not, and for each task that has failed and has no
+/// successor. A task that waits for its restart has no error of its own, so the error of its predecessor is
+/// the reason.
 fn not_running(services: &Value, tasks: &Value) -> BTreeSet<String> {
     let mut slots: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for task in list(tasks) {

@@ -1,4 +1,5 @@
-//! The commands of a rescue: `skep migrate leave` on every host, `rescue` on one host, and `release` on every host at the end.
+//! The commands of a rescue: `skep migrate leave` on every host, `rescue` on one host, and `release` on every
+//! host at the end.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

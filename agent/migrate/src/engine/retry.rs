@@ -14,7 +14,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 #[error("no connection to {0}")]
 pub struct ConnectionLost(pub String);
 
-/// Repeats `attempt` until it succeeds, a connection is lost, or the timeout expires. Periodically prints the last error.
+/// Repeats `attempt` until it succeeds, a connection is lost, or the timeout expires. Periodically prints the
+/// last error.
 pub async fn retry<T>(
     timeout: Duration,
     mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,

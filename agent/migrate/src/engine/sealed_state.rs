@@ -1,4 +1,6 @@
-//! Stores a swarm's state on disk during `skep migrate`, because services leave one swarm before the other has their state. The state is encrypted like a backup, and stored in Docker's data root. Its key is in `/etc/skep`, so that a copy of either directory reveals no secret.
+//! Stores a swarm's state on disk during `skep migrate`, because services leave one swarm before the other
+//! has their state. The state is encrypted like a backup, and stored in Docker's data root. Its key is in
+//! `/etc/skep`, so that a copy of either directory reveals no secret.
 
 use std::path::{Path, PathBuf};
 

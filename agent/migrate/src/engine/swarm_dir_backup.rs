@@ -1,4 +1,5 @@
-//! Copies a manager's `swarm` directory, so that `skep migrate rescue` can create a swarm from the copy. The copy contains all secrets, and keeps the original's permissions.
+//! Copies a manager's `swarm` directory, so that `skep migrate rescue` can create a swarm from the copy. The
+//! copy contains all secrets, and keeps the original's permissions.
 
 use std::path::{Path, PathBuf};
 

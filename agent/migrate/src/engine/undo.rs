@@ -1,6 +1,8 @@
-//! `skep migrate undo` on one host: returns to the Docker swarm that `skep migrate run` has preserved, and applies to it the changes made in Skep since.
+//! `skep migrate undo` on one host: returns to the Docker swarm that `skep migrate run` has preserved, and
+//! applies to it the changes made in Skep since.
 //!
-//! The command can be repeated after a crash. Skep's state is on disk (`sealed_state.rs`) before the host leaves Skep's swarm, and stays there until Docker has applied all of it.
+//! The command can be repeated after a crash. Skep's state is on disk (`sealed_state.rs`) before the host
+//! leaves Skep's swarm, and stays there until Docker has applied all of it.
 
 use std::path::{Path, PathBuf};
 
@@ -85,7 +87,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         (false, true) => Some(write_back::skep_state().await?),
         (false, false) => sealed_state.load()?,
     };
-    // A multi-host undo was interrupted at its very end. Its saved state lacks the services that were never migrated.
+    // A multi-host undo was interrupted at its very end. Its saved state lacks the services that were never
+    // migrated.
     if !is_migrated && skep.as_ref().is_some_and(|skep| skep.state.nodes.len() > 1) {
         say!("All hosts are in their Docker swarm already.");
         return sealed_state.delete();
@@ -187,8 +190,8 @@ impl Changes {
         Ok(self.difference.notes.check(&consent.accept_loss)?)
     }
 
-    /// `run` has left the node drained, so no old version of a service starts on the data of a new version. The step for the node ends
-    /// the drain.
+    /// `run` has left the node drained, so no old version of a service starts on the data of a new version.
+    /// The step for the node ends the drain.
     async fn write(&self, reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
         let socket = engine_socket(None);
         drain::unlock(&self.docker).await?;

@@ -1,4 +1,5 @@
-//! Checks at the end of a migration that the tasks run as they did before. `migrate/src/core/baseline.rs` compares them.
+//! Checks at the end of a migration that the tasks run as they did before. `migrate/src/core/baseline.rs`
+//! compares them.
 //!
 //! A single host keeps its baseline in a file, from before the first task stops until the check has passed.
 
@@ -49,7 +50,8 @@ impl BaselineFile {
         }
     }
 
-    /// Protects this host's volumes and images, and records which tasks of `swarm` run. Call this before any task stops.
+    /// Protects this host's volumes and images, and records which tasks of `swarm` run. Call this before any
+    /// task stops.
     pub async fn hold_and_record(&self, swarm: &Backup) -> anyhow::Result<()> {
         let inventory = holds::acquire(&holds::images_of(&swarm.state)).await?;
         let mut baseline = self.load()?;

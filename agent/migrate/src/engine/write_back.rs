@@ -1,4 +1,5 @@
-//! Writes Skep's state into a running Docker swarm through the Engine API. `core/undo.rs` decides on the steps.
+//! Writes Skep's state into a running Docker swarm through the Engine API. `core/undo.rs` decides on the
+//! steps.
 
 use std::path::Path;
 use std::time::Duration;
@@ -42,7 +43,9 @@ pub async fn skep_state() -> anyhow::Result<Backup> {
     Ok(Backup::open(&sealed, &key, feature_level::LATEST)?)
 }
 
-/// Applies the steps that `compare` returns to the Docker manager at `socket`. A busy swarm may fail a request with a timeout but still execute it. So after a failure, this compares again and applies the remaining steps.
+/// Applies the steps that `compare` returns to the Docker manager at `socket`. A busy swarm may fail a
+/// request with a timeout but still execute it. So after a failure, this compares again and applies the
+/// remaining steps.
 ///
 /// # Errors
 /// The Engine still does not respond, or still rejects steps.
@@ -85,7 +88,9 @@ async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
     reset_rollback_specs(EngineApi(socket), difference).await
 }
 
-/// Gives each stopped service one more update that changes nothing. Otherwise `docker service rollback` would stop the service again. Skips services with pending tasks, because Docker would never schedule those tasks after an update.
+/// Gives each stopped service one more update that changes nothing. Otherwise `docker service rollback` would
+/// stop the service again. Skips services with pending tasks, because Docker would never schedule those tasks
+/// after an update.
 async fn reset_rollback_specs(api: EngineApi<'_>, difference: &Difference) -> anyhow::Result<()> {
     let end = Instant::now() + SCHEDULING_DELAY;
     for step in &difference.steps {
@@ -271,7 +276,8 @@ async fn path_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<S
     ))
 }
 
-/// Matches the exact name. In a path, Docker would treat a name such as `db` as a prefix of another object's id.
+/// Matches the exact name. In a path, Docker would treat a name such as `db` as a prefix of another object's
+/// id.
 async fn id_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
     let id = |object: &Value| match kind {
         "/networks" => (object["Name"] == name && object["Scope"] == "swarm").then(|| text(&object["Id"])),

@@ -1,4 +1,5 @@
-//! Reads the key file, the log and the snapshots from a manager's `/var/lib/docker/swarm`, or from a copy. Never writes.
+//! Reads the key file, the log and the snapshots from a manager's `/var/lib/docker/swarm`, or from a copy.
+//! Never writes.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -30,7 +31,8 @@ pub fn read(dir: &Path) -> Result<Files, SwarmDirError> {
         ErrorKind::NotFound => SwarmDirError::NoSwarm(dir.to_path_buf()),
         _ => SwarmDirError::Read(path, error),
     })?;
-    // Read the logs first: a running manager deletes a log only after it has written the snapshot that replaces the log.
+    // Read the logs first: a running manager deletes a log only after it has written the snapshot that
+    // replaces the log.
     let logs = read_files(&dir.join(WAL_DIR), "wal")?;
     let snapshots = read_files(&dir.join(SNAPSHOT_DIR), "snap")?;
     if logs.is_empty() && snapshots.is_empty() {

@@ -1,4 +1,5 @@
-//! Installs and maintains this host's port forwarding in the kernel: the nftables table, the routes for replies, and the iptables rule that accepts forwarded connections in `DOCKER-USER`.
+//! Installs and maintains this host's port forwarding in the kernel: the nftables table, the routes for
+//! replies, and the iptables rule that accepts forwarded connections in `DOCKER-USER`.
 
 use std::path::Path;
 
@@ -13,7 +14,8 @@ use skep_network::io::{iptables, nft, policy_routes};
 
 use super::health_check;
 
-/// How many test rounds run for a new table before a port is left without targets. Other hosts may get the table a moment later.
+/// How many test rounds run for a new table before a port is left without targets. Other hosts may get the
+/// table a moment later.
 const INITIAL_TEST_ROUNDS: u32 = 3;
 
 #[derive(Debug)]

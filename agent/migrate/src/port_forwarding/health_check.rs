@@ -1,4 +1,5 @@
-//! Tests whether another host answers on a TCP port. `agent/network/src/core/port_forwarding/targets.rs` chooses the tests and judges the answers.
+//! Tests whether another host answers on a TCP port. `agent/network/src/core/port_forwarding/targets.rs`
+//! chooses the tests and judges the answers.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -12,8 +13,9 @@ const DEADLINE: Duration = Duration::from_millis(400);
 
 /// `mark` tells the firewall which source address the attempt gets.
 ///
-/// The service does not notice the test, because the kernel delays the last packet of the handshake, and the test resets the connection
-/// before that packet is sent. Some servers, such as MySQL, would block a host that keeps connecting without logging in.
+/// The service does not notice the test, because the kernel delays the last packet of the handshake, and the
+/// test resets the connection before that packet is sent. Some servers, such as MySQL, would block a host
+/// that keeps connecting without logging in.
 ///
 /// # Errors
 /// When no socket can be made.

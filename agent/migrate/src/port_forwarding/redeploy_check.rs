@@ -1,4 +1,5 @@
-//! Reports a migrated service as soon as somebody deploys it in Docker Swarm again. The agent runs this check even next to an Engine in Swarm mode, because no `skep migrate` runs between two steps of a migration.
+//! Reports a migrated service as soon as somebody deploys it in Docker Swarm again. The agent runs this check
+//! even next to an Engine in Swarm mode, because no `skep migrate` runs between two steps of a migration.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! The agent's task that owns this host's table of forwarded ports. It receives new tables through a root-only socket, and keeps the rules installed. A request is one line of JSON: a table, or `null` to remove the table. The response is one line, too.
+//! The agent's task that owns this host's table of forwarded ports. It receives new tables through a
+//! root-only socket, and keeps the rules installed. A request is one line of JSON: a table, or `null` to
+//! remove the table. The response is one line, too.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -88,7 +90,8 @@ impl Server {
         Ok(json_lines::write(&mut stream, &reply).await?)
     }
 
-    /// Sets or removes the table. A table that was stored but could not be applied is retried in later rounds.
+    /// Sets or removes the table. A table that was stored but could not be applied is retried in later
+    /// rounds.
     async fn update(&mut self, host: Option<HostTable>) -> anyhow::Result<Vec<String>> {
         match host {
             Some(host) => self.install(host).await?,

@@ -172,7 +172,8 @@ fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
     );
 }
 
-/// Checksums and encryption keep damaged data from the object decoders. A newer Engine could still write anything.
+/// Checksums and encryption keep damaged data from the object decoders. A newer Engine could still write
+/// anything.
 #[test]
 fn no_content_of_an_object_causes_a_panic() {
     let recording = Recording::new("debian-13", "three");

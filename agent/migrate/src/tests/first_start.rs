@@ -12,7 +12,8 @@ use crate::core::import::{ImportScope, import, without_services};
 use crate::core::requirements::data_hosts;
 use crate::core::undo::{Scope, Step, compare};
 
-/// A swarm with the single service `far`, which has no constraints and runs on host4. host4 is paused, and host3 is drained.
+/// A swarm with the single service `far`, which has no constraints and runs on host4. host4 is paused, and
+/// host3 is drained.
 fn swarm(change: impl FnOnce(&mut ServiceSpec)) -> OldSwarm {
     let mut old = Recording::new("debian-13", "three").old();
     old.services.retain(|service| service.spec.name == "far");
@@ -193,7 +194,8 @@ fn undo_keeps_a_task_with_its_bind_mount() {
     assert_eq!(constraints.unwrap(), &["node.hostname==host4"]);
 }
 
-/// The service has 0 replicas, and these hosts have these volumes. Returns the doubts, and the tasks after scaling to `replicas`.
+/// The service has 0 replicas, and these hosts have these volumes. Returns the doubts, and the tasks after
+/// scaling to `replicas`.
 fn scaled_up(source: &str, volumes: &[(&str, &str)], replicas: u64) -> (String, Vec<String>) {
     let mode = |replicas| {
         Some(ServiceMode::Replicated(ReplicatedMode {

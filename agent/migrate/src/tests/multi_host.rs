@@ -1,4 +1,5 @@
-//! Tests the order of a multi-host migration, the table of forwarded ports, and the import of services into a running swarm.
+//! Tests the order of a multi-host migration, the table of forwarded ports, and the import of services into a
+//! running swarm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,8 +19,8 @@ fn ids(text: &str) -> BTreeSet<String> {
     text.split_whitespace().map(String::from).collect()
 }
 
-/// A swarm of the managers `m1` and `m2` and the workers `w1` to `w3`. A service is `NAME WORD...`. A word is `global`, `nfs`,
-/// `stack:NAME`, `bind:PATH`, `data:HOST`, `mesh:PORT`, `host:PORT`, or else a constraint.
+/// A swarm of the managers `m1` and `m2` and the workers `w1` to `w3`. A service is `NAME WORD...`. A word is
+/// `global`, `nfs`, `stack:NAME`, `bind:PATH`, `data:HOST`, `mesh:PORT`, `host:PORT`, or else a constraint.
 fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
     let mut state = ClusterState::default();
     let mut tasks = Vec::new();

@@ -21,7 +21,8 @@ pub fn apply_at(state: &mut ClusterState, now: Timestamp, change: Change) -> App
     state.apply(state.index + 1, &command)
 }
 
-/// Lets the planners finish. Returns `service@host` for each task that is to run, and `service@` for one that has no node.
+/// Lets the planners finish. Returns `service@host` for each task that is to run, and `service@` for one that
+/// has no node.
 pub fn settle(state: &mut ClusterState) -> Vec<String> {
     settle_at(state, NOW + SECOND)
 }

@@ -1,5 +1,5 @@
-//! Compares the migrated state with what Docker's API reported for the same swarm. No setting may be dropped without a note to the
-//! user.
+//! Compares the migrated state with what Docker's API reported for the same swarm. No setting may be dropped
+//! without a note to the user.
 
 use prost::encoding::{bytes, uint64};
 use serde_json::{Value, from_value, json};

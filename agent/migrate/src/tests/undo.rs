@@ -1,4 +1,5 @@
-//! Tests the comparison for `skep migrate undo`: a recorded swarm moves to Skep, is changed there, and is compared with the recording.
+//! Tests the comparison for `skep migrate undo`: a recorded swarm moves to Skep, is changed there, and is
+//! compared with the recording.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

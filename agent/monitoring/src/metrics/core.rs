@@ -1,4 +1,5 @@
-//! Pure functions that define the metrics with their names, labels and help texts, and decide who may read them.
+//! Pure functions that define the metrics with their names, labels and help texts, and decide who may read
+//! them.
 
 pub mod access;
 pub mod cadvisor;

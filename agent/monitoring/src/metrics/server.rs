@@ -1,4 +1,5 @@
-//! The HTTP server for Prometheus. Sets the connection limit and the idle timeout, and rejects clients that lack permission.
+//! The HTTP server for Prometheus. Sets the connection limit and the idle timeout, and rejects clients that
+//! lack permission.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -30,7 +31,8 @@ use super::core::access::{forbidden_message, may_read};
 #[cfg(test)]
 mod tests;
 
-/// Applies separately to allowed and to denied clients. All containers of another node share that node's address.
+/// Applies separately to allowed and to denied clients. All containers of another node share that node's
+/// address.
 const CONNECTION_LIMITS: Limits = Limits {
     max_total: 64,
     max_per_client: 16,

@@ -1,5 +1,6 @@
-//! Compares all metrics of a small swarm with the golden files, which list their names, labels and help texts. `tests/queries.rs`
-//! checks that the dashboards and alert rules in `packaging/` use only these metrics.
+//! Compares all metrics of a small swarm with the golden files, which list their names, labels and help
+//! texts. `tests/queries.rs` checks that the dashboards and alert rules in `packaging/` use only these
+//! metrics.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -11,7 +11,8 @@ use skep_model::{DiskUsageStats, HostUsageStats, InterfaceUsageStats, TaskUsageS
 
 use super::core::{self, DiskStats, InterfaceStats};
 
-/// Length of a tick of `/proc/stat`, in nanoseconds (USER_HZ is 100 on all of Linux's architectures but alpha and ia64).
+/// Length of a tick of `/proc/stat`, in nanoseconds (USER_HZ is 100 on all of Linux's architectures but alpha
+/// and ia64).
 const TICK_NS: u64 = 10_000_000;
 /// A cgroup v1 limit above this means no limit, which the kernel shows as the largest page-aligned number.
 const NO_LIMIT: u64 = 1 << 62;
@@ -58,7 +59,9 @@ pub fn interfaces() -> BTreeMap<String, InterfaceStats> {
     core::parse_net_dev(&read_text("/proc/self/net/dev").unwrap_or_default())
 }
 
-/// Counters of the physical interfaces only, because bridges, bonds and VLANs would count the same packets again. If there is none, as in some virtual machines and containers, uses the interface with the node's address.
+/// Counters of the physical interfaces only, because bridges, bonds and VLANs would count the same packets
+/// again. If there is none, as in some virtual machines and containers, uses the interface with the node's
+/// address.
 fn physical_interfaces(address: &str) -> BTreeMap<String, InterfaceUsageStats> {
     let all = interfaces();
     let is_device = |name: &str| Path::new("/sys/class/net").join(name).join("device").exists();
@@ -142,7 +145,8 @@ fn read_cgroup_v2(measure: TaskUsageStats, dir: &Path) -> TaskUsageStats {
     }
 }
 
-/// Fills in missing values from cgroup v1, which has one hierarchy per controller. A host can use both versions at once.
+/// Fills in missing values from cgroup v1, which has one hierarchy per controller. A host can use both
+/// versions at once.
 fn read_cgroup_v1(measure: TaskUsageStats, group: impl Fn(&str) -> Option<PathBuf>) -> TaskUsageStats {
     let path_of = |controller, file| group(controller).map(|dir| dir.join(file));
     let pages = path_of("memory", "memory.stat")

@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use skep_orchestrator::network::allow_list::ALL;
 
-/// The value of `skep.ingress.allow` that admits no client. The swarm's own hosts and containers are always allowed.
+/// The value of `skep.ingress.allow` that admits no client. The swarm's own hosts and containers are always
+/// allowed.
 pub const NOBODY: &str = "127.0.0.1";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +31,8 @@ impl AddressSet {
         AddressSet::all_v4().union(&AddressSet::all_v6())
     }
 
-    /// Returns the addresses from `first` to `last`. The set is empty if their families differ, or if `last` is lower than `first`.
+    /// Returns the addresses from `first` to `last`. The set is empty if their families differ, or if `last`
+    /// is lower than `first`.
     pub fn range(first: IpAddr, last: IpAddr) -> AddressSet {
         let mut clients = AddressSet::default();
         match (first, last) {
@@ -145,7 +147,8 @@ fn difference(ranges: &[(u128, u128)], holes: &[(u128, u128)]) -> Ranges {
     result
 }
 
-/// Splits a range into CIDR blocks, and returns the first address and prefix length of each. `bits` is the width of an address.
+/// Splits a range into CIDR blocks, and returns the first address and prefix length of each. `bits` is the
+/// width of an address.
 fn cidr_blocks((first, last): (u128, u128), bits: u32) -> Vec<(u128, u8)> {
     let end_of =
         |start: u128, host_bits: u32| start | u128::MAX.checked_shr(u128::BITS - host_bits).unwrap_or(0);
@@ -195,7 +198,8 @@ mod tests {
         );
     }
 
-    /// Compares the operations with those on bits, for all subsets of the last six IPv6 addresses, where sums overflow.
+    /// Compares the operations with those on bits, for all subsets of the last six IPv6 addresses, where sums
+    /// overflow.
     #[test]
     fn operations_agree_with_those_on_bits() {
         let set = |bits: u8| {

@@ -1,6 +1,8 @@
-//! Enforces `skep.ingress.allow` in two special cases. `control/orchestrator/src/network/allow_list.rs` decides who may connect.
+//! Enforces `skep.ingress.allow` in two special cases. `control/orchestrator/src/network/allow_list.rs`
+//! decides who may connect.
 //! - Ports that the Docker Engine publishes (`mode=host`) get data plane entries of their own.
-//! - Packets that reach the node's network stack, such as packets from a GRE tunnel, are checked by firewall rules.
+//! - Packets that reach the node's network stack, such as packets from a GRE tunnel, are checked by firewall
+//!   rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,9 +22,9 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
     allowed.iter().map(|address| address.net()).collect()
 }
 
-/// Returns the data plane entries for host-mode ports that have an allow list. Each port gets one entry for the node's own addresses,
-/// and one for each dedicated floating IP. A dedicated address needs its own entries, because the eBPF programs use no other
-/// entries for that address.
+/// Returns the data plane entries for host-mode ports that have an allow list. Each port gets one entry for
+/// the node's own addresses, and one for each dedicated floating IP. A dedicated address needs its own
+/// entries, because the eBPF programs use no other entries for that address.
 pub fn host_entries(items: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskAssignment> = BTreeMap::new();
     for task in items.tasks.values() {
@@ -79,11 +81,12 @@ enum AddressScope {
     V6,
 }
 
-/// Returns the firewall chains that enforce allow lists in the node's stack; empty if no port has a list. Connections are always
-/// allowed from this node's processes and containers, and from other nodes.
+/// Returns the firewall chains that enforce allow lists in the node's stack; empty if no port has a list.
+/// Connections are always allowed from this node's processes and containers, and from other nodes.
 ///
-/// Packets from uplinks are checked here, too, because the uplink's eBPF program lets through packets that it cannot parse. Examples
-/// are packets with many IPv6 headers or stacked VLAN tags. The stack would deliver these to a host-mode port, or to the mesh.
+/// Packets from uplinks are checked here, too, because the uplink's eBPF program lets through packets that it
+/// cannot parse. Examples are packets with many IPv6 headers or stacked VLAN tags. The stack would deliver
+/// these to a host-mode port, or to the mesh.
 pub fn chain(tables: &Tables) -> String {
     let v4 = tables.published.iter().map(|entry| (AddressScope::V4, entry));
     let v6 = tables.published_v6.iter().map(|entry| (AddressScope::V6, entry));
@@ -127,8 +130,9 @@ pub fn chain(tables: &Tables) -> String {
         "saddr",
         nodes.chain(tables.node_aliases.keys().copied()),
     );
-    // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets its connection. The client
-    // then sends a reset of its own, which tells the task that the connection is over.
+    // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets
+    // its connection. The client then sends a reset of its own, which tells the task that the connection is
+    // over.
     format!(
         "{lists}\tchain skep_limits {{
 \t\ttype filter hook prerouting priority mangle; policy accept;
@@ -166,8 +170,8 @@ fn accept_rules(condition: &str, field: &str, addresses: impl Iterator<Item = Ip
     rules.collect()
 }
 
-/// Returns the rule that sends each packet to the allow-list chain of its port. The rule also matches broadcasts and multicasts,
-/// because UDP sockets receive them.
+/// Returns the rule that sends each packet to the allow-list chain of its port. The rule also matches
+/// broadcasts and multicasts, because UDP sockets receive them.
 fn dispatch_rule((scope, protocol): (AddressScope, Protocol), lists: &BTreeMap<u16, usize>) -> String {
     const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
     let destination = match scope {
@@ -189,7 +193,8 @@ fn dispatch_rule((scope, protocol): (AddressScope, Protocol), lists: &BTreeMap<u
 
 /// Returns the chain that accepts packets from the `allowed` networks and drops all others.
 fn list_chain(list: usize, allowed: &[IpNet]) -> String {
-    /// Lists up to this length get one rule per network instead of a set, because each set slows down the creation of further sets.
+    /// Lists up to this length get one rule per network instead of a set, because each set slows down the
+    /// creation of further sets.
     const MAX_INLINE_NETWORKS: usize = 32;
     // Older versions of nft refuse networks that overlap.
     let allowed = IpNet::aggregate(&allowed.to_vec());

@@ -1,8 +1,8 @@
-//! How containers on overlays relate to the host's bridges. They appear to their host on `docker_gwbridge`, as in Swarm, and cannot
-//! reach containers on Docker's bridge networks.
+//! How containers on overlays relate to the host's bridges. They appear to their host on `docker_gwbridge`,
+//! as in Swarm, and cannot reach containers on Docker's bridge networks.
 //!
-//! Containers have no interface on `docker_gwbridge`. Each endpoint gets an *alias* in the bridge's subnet, and the data plane
-//! translates between the two addresses (`ebpf/programs/src/bin/datapath/gwbridge.rs`).
+//! Containers have no interface on `docker_gwbridge`. Each endpoint gets an *alias* in the bridge's subnet,
+//! and the data plane translates between the two addresses (`ebpf/programs/src/bin/datapath/gwbridge.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -53,7 +53,8 @@ impl Bridges {
     }
 }
 
-/// The lowest alias. The first eighth of the subnet is left to Docker, which assigns addresses from the bottom.
+/// The lowest alias. The first eighth of the subnet is left to Docker, which assigns addresses from the
+/// bottom.
 pub fn first_alias(bridge: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from_bits(
         bridge

@@ -1,4 +1,7 @@
-//! Tracks this node's connectivity tests to other nodes, and decides which network faults are reported and when. Each peer has a plain path and possibly an encrypted one. `connectivity/path_check.rs` tests a single path, and `connectivity/messages.rs` has the messages. `control/orchestrator/src/network/connectivity.rs` decides which nodes test each other.
+//! Tracks this node's connectivity tests to other nodes, and decides which network faults are reported and
+//! when. Each peer has a plain path and possibly an encrypted one. `connectivity/path_check.rs` tests a
+//! single path, and `connectivity/messages.rs` has the messages.
+//! `control/orchestrator/src/network/connectivity.rs` decides which nodes test each other.
 
 pub mod frame;
 pub mod manager_dials;
@@ -19,17 +22,19 @@ use self::path_check::{PathCheck, PathFailure};
 use crate::core::peer_addresses;
 use crate::core::tunnel::encrypted_mtu;
 
-/// How long a newly joined node may stay silent before a fault is reported. This time is added to the 5 s that the probes need.
+/// How long a newly joined node may stay silent before a fault is reported. This time is added to the 5 s
+/// that the probes need.
 const NEW_NODE_SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait before reporting a fault when an established node is silent. Its agent may be restarting, or its host may be dead.
-/// The managers need 15 s to notice a dead host.
+/// How long to wait before reporting a fault when an established node is silent. Its agent may be restarting,
+/// or its host may be dead. The managers need 15 s to notice a dead host.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The first test of an encrypted path waits this long, so that the two nodes can learn each other's keys.
 const KEY_EXCHANGE_DELAY: Duration = Duration::from_secs(5);
 /// A node counts as new for this long after its network first comes up.
 const NEW_NODE_PERIOD: Duration = Duration::from_secs(60);
-/// The intervals between tests of a working path. Paths to this node's two neighbours use `NEIGHBOUR_TEST_INTERVAL`, so that a newly closed port is
-/// noticed within a minute. All other paths use `TEST_INTERVAL`. When one path seems broken, all paths are tested at once.
+/// The intervals between tests of a working path. Paths to this node's two neighbours use
+/// `NEIGHBOUR_TEST_INTERVAL`, so that a newly closed port is noticed within a minute. All other paths use
+/// `TEST_INTERVAL`. When one path seems broken, all paths are tested at once.
 const NEIGHBOUR_TEST_INTERVAL: Duration = Duration::from_secs(15);
 const TEST_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -53,12 +58,15 @@ struct TestedPeer {
     /// When the peer first came up; `None` if this node did not see it come up.
     up_since: Option<Duration>,
     probe_fault: PathFault,
-    /// When the peer fell silent. If the unencrypted path was already broken at that time, `before` holds that failure.
+    /// When the peer fell silent. If the unencrypted path was already broken at that time, `before` holds
+    /// that failure.
     silent_since: Option<Duration>,
     failure_before_silence: Option<PathFailure>,
-    /// The test of the unencrypted path to the peer. `None` if either node runs a version without these tests.
+    /// The test of the unencrypted path to the peer. `None` if either node runs a version without these
+    /// tests.
     plain: Option<PathCheck>,
-    /// The peer's address in the WireGuard tunnel, and the test of that encrypted path. `None` if no network is encrypted.
+    /// The peer's address in the WireGuard tunnel, and the test of that encrypted path. `None` if no network
+    /// is encrypted.
     tunnel: Option<(IpAddr, PathCheck)>,
 }
 
@@ -71,11 +79,13 @@ pub struct Packet {
     pub size: u32,
 }
 
-/// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last address.
+/// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last
+/// address.
 pub type TunnelAddresses = BTreeMap<u32, Vec<Ipv4Addr>>;
 
 impl ConnectivityChecker {
-    /// Set `is_new` if this node has just joined the swarm. `first_run_id` seeds the ids of test runs, and should differ at each agent start.
+    /// Set `is_new` if this node has just joined the swarm. `first_run_id` seeds the ids of test runs, and
+    /// should differ at each agent start.
     pub fn new(own: u32, is_new: bool, first_run_id: u64) -> Self {
         Self {
             self_index: own,
@@ -86,7 +96,8 @@ impl ConnectivityChecker {
         }
     }
 
-    /// Chooses which of the swarm's nodes to test. `mtu` is the size of the largest packet that a container on this node may send.
+    /// Chooses which of the swarm's nodes to test. `mtu` is the size of the largest packet that a container
+    /// on this node may send.
     pub fn set_peers(
         &mut self,
         items: &Assignments,
@@ -160,7 +171,8 @@ impl ConnectivityChecker {
                     peer.failure_before_silence = peer.plain.as_ref().and_then(PathCheck::failure);
                 }
                 (None, Some(since)) => {
-                    // After a short silence, the faults found during it are discarded. The peer's agent may just have restarted.
+                    // After a short silence, the faults found during it are discarded. The peer's agent may
+                    // just have restarted.
                     if now < since + peer.silence_timeout(now) {
                         let before = peer.failure_before_silence;
                         peer.plain
@@ -203,7 +215,8 @@ impl ConnectivityChecker {
         packets
     }
 
-    /// Tests all paths as soon as one path seems broken, because a closed port is usually closed to all nodes.
+    /// Tests all paths as soon as one path seems broken, because a closed port is usually closed to all
+    /// nodes.
     fn retest_if_suspect(&mut self, now: Duration) {
         let mut checks = self.peers.values().filter_map(|peer| peer.plain.as_ref());
         let is_suspect = checks.any(PathCheck::is_suspect);
@@ -243,7 +256,8 @@ impl ConnectivityChecker {
             .collect()
     }
 
-    /// The next time at which [`Self::poll`] has something to send, or the result of [`Self::faults`] may change.
+    /// The next time at which [`Self::poll`] has something to send, or the result of [`Self::faults`] may
+    /// change.
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
         let due = self.peers.values().flat_map(|peer| {
             let checks = peer
@@ -273,7 +287,8 @@ impl ConnectivityChecker {
         plain.all(PathCheck::is_done)
     }
 
-    /// Returns the index of the tested peer with this address. Returns `None` if there is no such peer or if it is silent.
+    /// Returns the index of the tested peer with this address. Returns `None` if there is no such peer or if
+    /// it is silent.
     pub fn responsive_peer(&self, address: IpAddr) -> Option<u32> {
         let mut peers = self.peers.iter();
         let found = peers.find(|(_, peer)| peer.address == address);
@@ -315,7 +330,9 @@ impl TestedPeer {
         }
     }
 
-    /// Adds the faults between this node and the peer to `faults`. `is_outbound_broken` means that this node's packets fail to reach some nodes. In that case, a peer that sends no tests has probably received nothing from this node either.
+    /// Adds the faults between this node and the peer to `faults`. `is_outbound_broken` means that this
+    /// node's packets fail to reach some nodes. In that case, a peer that sends no tests has probably
+    /// received nothing from this node either.
     fn faults(
         &self,
         own: u32,
@@ -346,7 +363,8 @@ impl TestedPeer {
         let mut tunnel = self.tunnel.as_ref().and_then(|(_, check)| check.failure());
         if let (Some(silence), Some(since)) = (self.probe_fault.silence, self.silent_since) {
             if now < since + self.silence_timeout(now) {
-                // The silence is still short, so failed tests are ignored. The peer's agent may just be restarting.
+                // The silence is still short, so failed tests are ignored. The peer's agent may just be
+                // restarting.
                 (plain, tunnel) = (self.failure_before_silence, None);
             } else {
                 faults.insert(fault(TrafficKind::Probes, silence == Silence::Inbound));

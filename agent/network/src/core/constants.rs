@@ -2,11 +2,13 @@
 
 use std::net::Ipv4Addr;
 
-/// The link-local address at which containers reach their node's metrics. It also serves DNS until the node's DNS listens on the container's loopback.
+/// The link-local address at which containers reach their node's metrics. It also serves DNS until the node's
+/// DNS listens on the container's loopback.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
 /// When a node itself connects to a published port, the connection is redirected to this placeholder address.
 pub const MESH_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
-/// The VNI of routing mesh packets on their first hop. VNIs below 16 are free, because the swarm's networks do not use them.
+/// The VNI of routing mesh packets on their first hop. VNIs below 16 are free, because the swarm's networks
+/// do not use them.
 pub const MESH_VNI: u32 = 1;
 /// The VNI of routing mesh packets that were already forwarded once.
 pub const MESH_VNI_FORWARDED: u32 = 2;
@@ -14,7 +16,8 @@ pub const MESH_VNI_FORWARDED: u32 = 2;
 pub const NAMESPACE_FILE: &str = "tunnel.net";
 /// The default UDP port of VXLAN. A swarm can be configured with another port.
 pub const VXLAN_PORT: u16 = 4789;
-/// The protocol number that marks Skep's routes (`RTPROT`) and floating IPs (`IFA_PROTO`). `RTPROT` numbers above 4 are free.
+/// The protocol number that marks Skep's routes (`RTPROT`) and floating IPs (`IFA_PROTO`). `RTPROT` numbers
+/// above 4 are free.
 pub const ROUTE_PROTOCOL: u8 = 0x53;
 /// The smallest MTU that IPv6 allows, in bytes (RFC 8200, section 5).
 pub const MIN_MTU_V6: u32 = 1280;

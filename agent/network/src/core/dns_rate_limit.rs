@@ -1,8 +1,9 @@
-//! Firewall rules that limit the rate of UDP queries from outside clients to the swarm's DNS zones. The rules have their own table,
-//! which exists only while there is a zone. `io/nft.rs` runs `nft`. The DNS server limits TCP connections itself, because a
-//! firewall would count forged SYNs, too.
+//! Firewall rules that limit the rate of UDP queries from outside clients to the swarm's DNS zones. The rules
+//! have their own table, which exists only while there is a zone. `io/nft.rs` runs `nft`. The DNS server
+//! limits TCP connections itself, because a firewall would count forged SYNs, too.
 //!
-//! UDP queries bypass connection tracking, because a flood would fill the conntrack table that the whole node depends on.
+//! UDP queries bypass connection tracking, because a flood would fill the conntrack table that the whole node
+//! depends on.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -29,20 +30,23 @@ const PER_SUBNET: RateLimit = RateLimit {
     mask: " and ffff:ffff:ffff:ffff::",
     ..PER_ADDRESS
 };
-/// The limit for a whole IPv6 /48. The limit per /64 is not enough, because the owner of a /48 has 65,536 such subnets.
+/// The limit for a whole IPv6 /48. The limit per /64 is not enough, because the owner of a /48 has 65,536
+/// such subnets.
 const PER_SITE: RateLimit = RateLimit {
     name: "site",
     mask: " and ffff:ffff:ffff::",
     rate: 10_000,
 };
 
-/// The nft keyword, set type and limits of each address family. The /64 limit is checked first, so one client cannot exhaust its /48.
+/// The nft keyword, set type and limits of each address family. The /64 limit is checked first, so one client
+/// cannot exhaust its /48.
 const FAMILIES: [(&str, &str, &[RateLimit]); 2] = [
     ("ip", "ipv4_addr", &[PER_ADDRESS]),
     ("ip6", "ipv6_addr", &[PER_SUBNET, PER_SITE]),
 ];
 
-/// Returns the script for `nft -f` that replaces the table. If `addresses` is empty, the script removes the table.
+/// Returns the script for `nft -f` that replaces the table. If `addresses` is empty, the script removes the
+/// table.
 pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
     let removal = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
     if addresses.is_empty() {

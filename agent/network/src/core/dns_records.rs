@@ -1,13 +1,15 @@
-//! Builds the table of names that containers can resolve. If a container is on a non-internal network, it can also resolve names
-//! outside the swarm. Some containers also use Docker's own resolver. `dns/src/core/lookup.rs` answers the queries.
+//! Builds the table of names that containers can resolve. If a container is on a non-internal network, it can
+//! also resolve names outside the swarm. Some containers also use Docker's own resolver.
+//! `dns/src/core/lookup.rs` answers the queries.
 //!
-//! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service's name and aliases resolve to its VIP,
-//! or to its tasks if it has no VIP (dnsrr). `tasks.NAME` resolves to the tasks, and each container has its own names, which
-//! include its host name. A task without a health check has its names from its start, before it listens. The ingress
-//! network has no names, because services do not reach each other through it.
+//! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service's name and
+//! aliases resolve to its VIP, or to its tasks if it has no VIP (dnsrr). `tasks.NAME` resolves to the tasks,
+//! and each container has its own names, which include its host name. A task without a health check has its
+//! names from its start, before it listens. The ingress network has no names, because services do not reach
+//! each other through it.
 //!
-//! If none of the container's networks knows a name, the query goes to Docker's resolver inside the container. That resolver also
-//! knows the `--dns` servers and the names on the node's local networks.
+//! If none of the container's networks knows a name, the query goes to Docker's resolver inside the
+//! container. That resolver also knows the `--dns` servers and the names on the node's local networks.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -23,7 +25,8 @@ use skep_model::{
 pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const DNS_PORT: u16 = 53;
 
-/// Builds the table for a node with these assignments. `namespaces` are the network namespaces of local containers, by address.
+/// Builds the table for a node with these assignments. `namespaces` are the network namespaces of local
+/// containers, by address.
 pub fn table(items: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
     let builder = TableBuilder::new(items, namespaces);
     let mut table = Table::default();
@@ -62,7 +65,9 @@ struct Container<'a> {
 impl<'a> TableBuilder<'a> {
     fn new(items: &'a Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
         let mut containers: BTreeMap<String, Container> = BTreeMap::new();
-        // Clients come from task assignments, not endpoints: a task sends queries from its start to its end, but has an endpoint only while it runs. Ended tasks are omitted, because their addresses may have been reassigned.
+        // Clients come from task assignments, not endpoints: a task sends queries from its start to its end,
+        // but has an endpoint only while it runs. Ended tasks are omitted, because their addresses may have
+        // been reassigned.
         let tasks = items.tasks.values();
         for task in tasks.filter(|task| task.observed_state <= TaskState::Running as i32) {
             let container = Container {
@@ -75,7 +80,8 @@ impl<'a> TableBuilder<'a> {
             containers.insert(format!("task/{}", task.id), container);
         }
         for attachment in items.attachments.values() {
-            // A standalone container has one attachment for each network. During `docker network connect`, the new attachment has a namespace before it has a container id.
+            // A standalone container has one attachment for each network. During `docker network connect`,
+            // the new attachment has a namespace before it has a container id.
             let mut addresses = attachment.network.addresses.iter();
             let namespace = addresses.find_map(|address| namespaces.get(&address.ip()));
             let container = match (namespace, attachment.container_id.as_str()) {
@@ -157,10 +163,11 @@ impl<'a> TableBuilder<'a> {
                 .collect();
             // Docker searches a container's networks in this order (moby libnetwork `Endpoint.Less`).
             networks.sort_by_key(|network| (network.internal, &network.name));
-            // Also true while none of the container's networks is known, so that no query leaks in case of doubt.
+            // Also true while none of the container's networks is known, so that no query leaks in case of
+            // doubt.
             let internal_only = networks.iter().all(|network| network.internal);
-            // The managers resolve the swarm's names for the gateway. If its resolver knew them, any container on its networks could
-            // take the name of an external authentication server.
+            // The managers resolve the swarm's names for the gateway. If its resolver knew them, any
+            // container on its networks could take the name of an external authentication server.
             let mut gateways = self.items.gateways.values();
             if gateways.any(|gateway| gateway.service_id == container.service_id) {
                 networks.clear();
@@ -230,7 +237,8 @@ fn has_nameservers(task: &TaskAssignment) -> bool {
     dns.is_some_and(|dns| !dns.nameservers.is_empty())
 }
 
-/// Adds a name, even without addresses: the name of a service without tasks still belongs to the swarm, and must not be forwarded to other servers.
+/// Adds a name, even without addresses: the name of a service without tasks still belongs to the swarm, and
+/// must not be forwarded to other servers.
 fn add_name(zone: &mut Zone, name: &str, addresses: &[IpAddr]) {
     if name.is_empty() {
         return;

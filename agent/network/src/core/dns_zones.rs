@@ -1,7 +1,9 @@
-//! Builds the DNS zones for clients outside the swarm. A zone has the gateway's host names, SRV records, and the services that publish
-//! ports. `dns/src/catalog/zone.rs` answers the queries. `dns_records.rs` has the names for containers.
+//! Builds the DNS zones for clients outside the swarm. A zone has the gateway's host names, SRV records, and
+//! the services that publish ports. `dns/src/catalog/zone.rs` answers the queries. `dns_records.rs` has the
+//! names for containers.
 //!
-//! A name resolves only to reachable addresses: the service's floating IP if it has one, or else the nodes that are alive.
+//! A name resolves only to reachable addresses: the service's floating IP if it has one, or else the nodes
+//! that are alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,7 +19,8 @@ pub struct ZoneInputs<'a> {
     pub items: &'a Assignments,
     /// By node index: `false` while the node fails its probes. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
-    /// Nodes that fail their probes, but whose kernel still responds. Their tasks are used only if a service has no others.
+    /// Nodes that fail their probes, but whose kernel still responds. Their tasks are used only if a service
+    /// has no others.
     pub silent: &'a BTreeSet<u32>,
     pub self_index: u32,
     /// This node's own addresses for clients.
@@ -165,8 +168,8 @@ impl ZoneInputs<'_> {
         }
     }
 
-    /// The addresses on which all published ports answer. Floating IPs outlive nodes, so the nodes' own addresses are used only
-    /// for an address family that has no floating IP.
+    /// The addresses on which all published ports answer. Floating IPs outlive nodes, so the nodes' own
+    /// addresses are used only for an address family that has no floating IP.
     fn mesh_addresses(&self, has_v6: bool) -> Vec<IpAddr> {
         let shared: Vec<IpAddr> = shared_addresses(self.items)
             .filter(|address| has_v6 || address.is_ipv4())
@@ -186,8 +189,8 @@ impl ZoneInputs<'_> {
         nodes.filter(move |node| node.ready && is_alive(node.index))
     }
 
-    /// A node's addresses for clients: those in its label, else its data path address. A node knows only its own IPv6 addresses, so
-    /// each node answers with its own.
+    /// A node's addresses for clients: those in its label, else its data path address. A node knows only its
+    /// own IPv6 addresses, so each node answers with its own.
     fn node_addresses(&self, node: &PeerAssignment, has_v6: bool) -> Vec<IpAddr> {
         let labelled = node.client_addresses.iter().map(|address| address.ip());
         let mut addresses: Vec<IpAddr> = labelled.collect();
@@ -208,8 +211,8 @@ pub fn shared_addresses(items: &Assignments) -> impl Iterator<Item = IpAddr> {
     shared.map(|address| Address::ip(address.address))
 }
 
-/// The labels for a port in the name of an SRV record, with the transport: the number of the container's port, and the port's name. A
-/// TCP port without a name counts as HTTP.
+/// The labels for a port in the name of an SRV record, with the transport: the number of the container's
+/// port, and the port's name. A TCP port without a name counts as HTTP.
 fn srv_labels(port: &PortConfig) -> Vec<(String, &'static str)> {
     let transport = match port.protocol() {
         Protocol::Tcp => "tcp",

@@ -1,5 +1,6 @@
-//! The node's firewall rules: the nftables table `skep`, and rules in the iptables chain DOCKER-USER or FORWARD. They control traffic
-//! to and from containers, `docker run -p` on overlays, and masquerading. `io/nft.rs` runs `nft`.
+//! The node's firewall rules: the nftables table `skep`, and rules in the iptables chain DOCKER-USER or
+//! FORWARD. They control traffic to and from containers, `docker run -p` on overlays, and masquerading.
+//! `io/nft.rs` runs `nft`.
 //!
 //! The table and the rules are always recomputed as a whole.
 
@@ -34,7 +35,8 @@ pub struct FirewallInputs<'a> {
     pub gwbridge: Option<&'a GwbridgeEntry>,
     /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
     pub open_bridges: BTreeSet<u32>,
-    /// When this node itself connects to a published port, the connection is redirected to this placeholder address.
+    /// When this node itself connects to a published port, the connection is redirected to this placeholder
+    /// address.
     pub mesh_address: Ipv4Addr,
     /// The source address of the node's own connections to published ports.
     pub node_address: Ipv4Addr,
@@ -46,7 +48,8 @@ pub struct FirewallInputs<'a> {
     pub extra_chains: String,
 }
 
-/// A port that is published on only one floating IP. The node's own connections to it are redirected to the address `placeholder`.
+/// A port that is published on only one floating IP. The node's own connections to it are redirected to the
+/// address `placeholder`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DedicatedPort {
     pub address: Ipv4Addr,
@@ -81,22 +84,27 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 
 /// Returns the script for `nft -f` that replaces the table in one transaction. The rules have these effects:
 ///
-/// - Containers reach the outside with the node's address as their source. Both directions pass through the kernel's stack.
-/// - A container on a bridge may connect to a published port on any address of the node. Docker's bridges have no program, so the
-///   rules send the connection into the mesh through `skep0`. Outside clients never reach these rules, because the uplink's program
-///   takes their packets first. When one of the node's own processes connects, an eBPF socket program redirects it to the mesh
-///   address. For these processes, the rules only replace a loopback source address.
-/// - The host and its overlay containers reach a `docker run -p` port at its alias (`bridges.rs`), because the data plane gives all
-///   replies to the host that source. They come from the address of `docker_gwbridge`. Outside clients keep their address.
+/// - Containers reach the outside with the node's address as their source. Both directions pass through the
+///   kernel's stack.
+/// - A container on a bridge may connect to a published port on any address of the node. Docker's bridges
+///   have no program, so the rules send the connection into the mesh through `skep0`. Outside clients never
+///   reach these rules, because the uplink's program takes their packets first. When one of the node's own
+///   processes connects, an eBPF socket program redirects it to the mesh address. For these processes, the
+///   rules only replace a loopback source address.
+/// - The host and its overlay containers reach a `docker run -p` port at its alias (`bridges.rs`), because
+///   the data plane gives all replies to the host that source. They come from the address of
+///   `docker_gwbridge`. Outside clients keep their address.
 /// - A container's default gateway stands for the address of `docker_gwbridge`.
 /// - Containers reach Docker's bridge networks only through published ports.
-/// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries of all containers.
+/// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries
+///   of all containers.
 /// - No container reaches the node's loopback, and no other host reaches a port that is published there.
 /// - Connections into an overlay can be opened from outside only through a published port.
-/// - VXLAN packets between nodes are not tracked, because tracking would take longer than the VXLAN device itself.
+/// - VXLAN packets between nodes are not tracked, because tracking would take longer than the VXLAN device
+///   itself.
 /// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
-/// - No container reaches another node's VXLAN device. The container's packets would have this node's address as their source, and
-///   nodes recognise each other by that address alone.
+/// - No container reaches another node's VXLAN device. The container's packets would have this node's address
+///   as their source, and nodes recognise each other by that address alone.
 pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let to_mesh = dedicated_rules(inputs) + &mesh_rules(inputs, TO_HOST);
     let placeholders = format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS));
@@ -184,11 +192,12 @@ table inet {TABLE} {{
     )
 }
 
-/// Returns the rule that translates the source of connections from Docker's bridges to `docker run -p` ports. Engine 28 drops packets
-/// for a bridge container's own address that arrive on another interface, even replies.
+/// Returns the rule that translates the source of connections from Docker's bridges to `docker run -p` ports.
+/// Engine 28 drops packets for a bridge container's own address that arrive on another interface, even
+/// replies.
 ///
-/// The new source is the network address of `docker_gwbridge`, which no container has. With an address of the host, replies would
-/// arrive on that bridge, and older Engines forward nothing between two bridges.
+/// The new source is the network address of `docker_gwbridge`, which no container has. With an address of the
+/// host, replies would arrive on that bridge, and older Engines forward nothing between two bridges.
 fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
     let source = gwbridge.address.network();
     format!(
@@ -196,8 +205,9 @@ fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
     )
 }
 
-/// Returns the chains that serve the node's public address to the host and its containers, because many routers do not send such
-/// packets back. Packets from outside must not match: the allow lists cover only the addresses that the host has.
+/// Returns the chains that serve the node's public address to the host and its containers, because many
+/// routers do not send such packets back. Packets from outside must not match: the allow lists cover only the
+/// addresses that the host has.
 fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
     let Some(public) = inputs.public_address else {
         return String::new();
@@ -229,7 +239,8 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
     )
 }
 
-/// Returns the rules for ports on dedicated floating IPs. No other published port answers on these addresses, on any node.
+/// Returns the rules for ports on dedicated floating IPs. No other published port answers on these addresses,
+/// on any node.
 fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for entry in &inputs.dedicated {
@@ -271,15 +282,15 @@ fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
     rules
 }
 
-/// Returns the chains for traffic between the host and the aliases of its containers. A packet from an alias is for the host or for the
-/// container's gateway, because the data plane translates no others.
+/// Returns the chains for traffic between the host and the aliases of its containers. A packet from an alias
+/// is for the host or for the container's gateway, because the data plane translates no others.
 fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> String {
     let index = bridge.ifindex;
     let address = bridge.address.addr();
     let aliases = format!("{}-{}", first_alias(bridge.address), bridge.address.broadcast());
     let node = inputs.node_address;
-    // Replies to loopback clients carry the bridge's address while they are routed. The alternative, `route_localnet`, would open the
-    // loopback to the bridge even after Skep is removed.
+    // Replies to loopback clients carry the bridge's address while they are routed. The alternative,
+    // `route_localnet`, would open the loopback to the bridge even after Skep is removed.
     let loopback_reply =
         format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
     let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
@@ -316,7 +327,8 @@ fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4Addr 
     alias.copied().unwrap_or(local.address)
 }
 
-/// Returns the rules for ports that containers on overlays publish with `docker run -p`. `wildcard` is the match for 0.0.0.0.
+/// Returns the rules for ports that containers on overlays publish with `docker run -p`. `wildcard` is the
+/// match for 0.0.0.0.
 fn port_rules(
     inputs: &FirewallInputs<'_>,
     wildcard: &str,
@@ -352,7 +364,8 @@ fn port_rule(record: &PortRecord, wildcard: &str, target: Ipv4Addr) -> String {
 /// An iptables chain that Skep's packets must pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Chain {
-    /// The chain that Docker provides for the rules of other programs. Docker's nftables backend (Engine 29) has no such chain.
+    /// The chain that Docker provides for the rules of other programs. Docker's nftables backend (Engine 29)
+    /// has no such chain.
     DockerUser,
     Forward,
     Input,
@@ -369,7 +382,8 @@ impl Chain {
         }
     }
 
-    /// Returns the `iptables` arguments for each of our rules in this chain. The arguments omit the command and the chain's name.
+    /// Returns the `iptables` arguments for each of our rules in this chain. The arguments omit the command
+    /// and the chain's name.
     pub fn rules(self) -> Vec<Vec<String>> {
         match self {
             Chain::DockerUser | Chain::Forward => accept_rules().to_vec(),
@@ -379,7 +393,8 @@ impl Chain {
     }
 }
 
-/// Whether a policy or another program's rule may block packets. `listed` is the output of `iptables -S CHAIN`.
+/// Whether a policy or another program's rule may block packets. `listed` is the output of
+/// `iptables -S CHAIN`.
 pub fn may_block(chain: Chain, listed: &str) -> bool {
     let accepts = format!("-P {} ACCEPT", chain.name());
     !listed
@@ -387,9 +402,9 @@ pub fn may_block(chain: Chain, listed: &str) -> bool {
         .all(|line| is_own_rule(line) || line.trim().is_empty() || line == accepts)
 }
 
-/// Chooses the iptables chain for Skep's accept rules, given the output of `iptables -S FORWARD`. Returns DOCKER-USER if that chain is
-/// in use. Otherwise returns FORWARD if a rule or policy there may block packets. Such a policy may come from ufw, or from Docker
-/// before it was switched to nftables.
+/// Chooses the iptables chain for Skep's accept rules, given the output of `iptables -S FORWARD`. Returns
+/// DOCKER-USER if that chain is in use. Otherwise returns FORWARD if a rule or policy there may block
+/// packets. Such a policy may come from ufw, or from Docker before it was switched to nftables.
 pub fn chain_for_rules(forward: &str) -> Option<Chain> {
     let jump = format!("-j {}", Chain::DockerUser.name());
     if forward.lines().any(|line| line.ends_with(&jump)) {
@@ -410,7 +425,8 @@ const COMMENT: &str = "skep";
 /// The comment that marks [`forwarded_rule`].
 const FORWARDED_COMMENT: &str = "skep-move";
 
-/// The `iptables` arguments of the rule that accepts forwarded connections (`port_forwarding/`). The forwarding host has already checked them.
+/// The `iptables` arguments of the rule that accepts forwarded connections (`port_forwarding/`). The
+/// forwarding host has already checked them.
 pub fn forwarded_rule() -> Vec<String> {
     let rule = format!(
         "-m connmark --mark {MARK_ACCEPTED:#x}/{MARK_ACCEPTED:#x} -m comment --comment {FORWARDED_COMMENT} -j ACCEPT"
@@ -426,7 +442,8 @@ pub fn is_forwarded_rule_first(listed: &str) -> bool {
     rules.next().is_some_and(|rule| rule.contains(FORWARDED_COMMENT))
 }
 
-/// The `ip6tables` arguments of the rule that accepts bridged frames. It does not match [`is_own_rule`], because it must stay as long as the DROP policy does.
+/// The `ip6tables` arguments of the rule that accepts bridged frames. It does not match [`is_own_rule`],
+/// because it must stay as long as the DROP policy does.
 pub fn bridged_rule() -> Vec<String> {
     let rule = "-m physdev --physdev-is-bridged -m comment --comment skep-bridged -j ACCEPT";
     rule.split(' ').map(str::to_string).collect()
@@ -451,13 +468,15 @@ fn resolver_rule() -> Vec<String> {
     args.map(str::to_string).to_vec()
 }
 
-/// The rule that lets the node's processes reach published ports. Oracle's images reject all output to link-local addresses.
+/// The rule that lets the node's processes reach published ports. Oracle's images reject all output to
+/// link-local addresses.
 fn mesh_rule() -> Vec<String> {
     let rule = format!("-o {HOST_NAME} -d 169.254.0.0/16 -m comment --comment {COMMENT} -j ACCEPT");
     rule.split(' ').map(str::to_string).collect()
 }
 
-/// The rules that let our packets pass. Containers may send anything, but receive only replies and translated connections.
+/// The rules that let our packets pass. Containers may send anything, but receive only replies and translated
+/// connections.
 fn accept_rules() -> [Vec<String>; 2] {
     let any = format!("{}+", NAME_PREFIX);
     let comment = ["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];

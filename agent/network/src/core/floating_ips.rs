@@ -1,6 +1,7 @@
-//! Chooses the interface for a floating IP. The choices are the interface given with `--interface`, an interface in the address's
-//! subnet, the default route's interface, and the data path's interface. Also decides whether the swarm is too small for a majority.
-//! The nodes of such a swarm must check whether the router answers.
+//! Chooses the interface for a floating IP. The choices are the interface given with `--interface`, an
+//! interface in the address's subnet, the default route's interface, and the data path's interface. Also
+//! decides whether the swarm is too small for a majority. The nodes of such a swarm must check whether the
+//! router answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -24,14 +25,17 @@ pub struct Placement {
     pub dedicated: bool,
     /// None: this node has no interface for it.
     pub interface: Option<Interface>,
-    /// The swarm is too small for a majority, so a node that loses contact with the other checks its own link.
+    /// The swarm is too small for a majority, so a node that loses contact with the other checks its own
+    /// link.
     pub is_two_node: bool,
-    /// The owners that have an ingress hook and have not confirmed that the provider routes the address to them.
+    /// The owners that have an ingress hook and have not confirmed that the provider routes the address to
+    /// them.
     pub unconfirmed: BTreeSet<u32>,
 }
 
 impl Placement {
-    /// Whether the provider may still route the address to the previous active node, which is alive. Clouds filter source addresses, so replies must not leave through the new active node yet.
+    /// Whether the provider may still route the address to the previous active node, which is alive. Clouds
+    /// filter source addresses, so replies must not leave through the new active node yet.
     pub fn awaits_provider(&self, held: &Held, dead: &BTreeSet<u32>) -> bool {
         let is_unconfirmed = match held.holder {
             Some(holder) => self.unconfirmed.contains(&holder),
@@ -125,8 +129,8 @@ pub fn entries(placements: &Placements) -> Vec<IngressEntry> {
     entries.collect()
 }
 
-/// Prefers the named interface, then one in the address's subnet. Otherwise the address is routed: a public address arrives on the
-/// interface of the default route, and a private one on that of the data path.
+/// Prefers the named interface, then one in the address's subnet. Otherwise the address is routed: a public
+/// address arrives on the interface of the default route, and a private one on that of the data path.
 fn choose_link<'a>(
     item: &FloatingIpAssignment,
     subnet: IpNet,

@@ -1,5 +1,5 @@
-//! Decides when `skep status` warns that this node's connection table is nearly full, and defines the warning's texts.
-//! `ebpf/loader/src/core/eviction.rs` decides which connections are ended in a full table.
+//! Decides when `skep status` warns that this node's connection table is nearly full, and defines the
+//! warning's texts. `ebpf/loader/src/core/eviction.rs` decides which connections are ended in a full table.
 //!
 //! The texts contain no changing numbers, because the managers store a node's message each time it changes.
 
@@ -9,7 +9,8 @@ use skep_ebpf_loader::FlowReport;
 
 use crate::core::problems::Problem;
 
-/// The warning is raised when the table is `HIGH_WATERMARK_PERCENT` percent full, and cleared below `LOW_WATERMARK_PERCENT` percent.
+/// The warning is raised when the table is `HIGH_WATERMARK_PERCENT` percent full, and cleared below
+/// `LOW_WATERMARK_PERCENT` percent.
 const HIGH_WATERMARK_PERCENT: u64 = 80;
 const LOW_WATERMARK_PERCENT: u64 = 70;
 /// How long the warning stays after connections were evicted from the full table.

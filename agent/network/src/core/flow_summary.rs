@@ -1,4 +1,6 @@
-//! Aggregates the packets that the eBPF programs report for `skep flows`, and resolves their addresses to services, tasks and nodes. If a dropped packet's destination is unknown in the sender's network, it is looked up in the other networks.
+//! Aggregates the packets that the eBPF programs report for `skep flows`, and resolves their addresses to
+//! services, tasks and nodes. If a dropped packet's destination is unknown in the sender's network, it is
+//! looked up in the other networks.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -11,7 +13,8 @@ use skep_orchestrator::network::ingress_ipv6::dual_stack;
 use crate::core::ports::protocol_of;
 use crate::core::records::ConnectedEndpoint;
 
-/// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not counted.
+/// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not
+/// counted.
 const MAX_FLOWS_PER_BATCH: usize = 8192;
 
 /// The packets and bytes since the last batch, by connection.
@@ -124,7 +127,8 @@ impl<'a> NameIndex<'a> {
         }
     }
 
-    /// Adds the addresses of this node's own tasks. `items.endpoints` does not list a task that is still starting.
+    /// Adds the addresses of this node's own tasks. `items.endpoints` does not list a task that is still
+    /// starting.
     fn add_own_tasks(&mut self, items: &'a Assignments) {
         let Some(swarm) = &items.swarm else { return };
         for task in items.tasks.values() {
@@ -181,7 +185,8 @@ impl<'a> NameIndex<'a> {
             Some((source, destination)) => {
                 let from = self.sender(network, source, sample.entry);
                 let to = self.receiver(network, sample, destination, from.task.is_empty());
-                // A refusal is shown as the connection attempt that was refused, so the refusal's source and destination are swapped.
+                // A refusal is shown as the connection attempt that was refused, so the refusal's source and
+                // destination are swapped.
                 if sample.refuses { (to, from) } else { (from, to) }
             }
             // The packet's headers were not read, but its interface shows who sent it.
@@ -207,14 +212,16 @@ impl<'a> NameIndex<'a> {
 
     fn sender(&self, network: Option<&NetworkAssignment>, source: SocketAddr, entry: u32) -> FlowEnd {
         let mut from = self.flow_end(network, source);
-        // A link-local source address means that the node's own process connects to a published port, so the node is the sender.
+        // A link-local source address means that the node's own process connects to a published port, so the
+        // node is the sender.
         if from.node.is_empty() && matches!(source.ip(), IpAddr::V4(address) if address.is_link_local()) {
             from.node = self.node(entry);
         }
         from
     }
 
-    /// Names the destination of a packet. `is_client` means that the sender is not a container on the network.
+    /// Names the destination of a packet. `is_client` means that the sender is not a container on the
+    /// network.
     fn receiver(
         &self,
         network: Option<&NetworkAssignment>,
@@ -250,8 +257,9 @@ impl<'a> NameIndex<'a> {
         }
     }
 
-    /// Searches all networks for the owner of an address, and returns the owner if there is exactly one. This is needed because a
-    /// dropped packet may be addressed to a container that shares no network with the sender.
+    /// Searches all networks for the owner of an address, and returns the owner if there is exactly one. This
+    /// is needed because a dropped packet may be addressed to a container that shares no network with the
+    /// sender.
     fn find_in_any_network(&self, address: IpAddr) -> Option<&AddressOwner> {
         let networks = self.networks.values();
         let mut found = networks.filter_map(|one| self.owners.get(&(one.network_id.as_str(), address)));

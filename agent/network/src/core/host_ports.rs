@@ -1,5 +1,5 @@
-//! Reads the ports that a container on an overlay publishes on its node (`docker run -p`, `mode=host`), and finds conflicts.
-//! `io/host_ports.rs` reserves the ports, and `firewall.rs` forwards them.
+//! Reads the ports that a container on an overlay publishes on its node (`docker run -p`, `mode=host`), and
+//! finds conflicts. `io/host_ports.rs` reserves the ports, and `firewall.rs` forwards them.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,7 +11,8 @@ use skep_ebpf_loader::Protocol;
 
 use crate::core::ports::Port;
 
-/// The ports from which `-p 80` and `-P` choose. Docker uses this range, too: the default of `ip_local_port_range`.
+/// The ports from which `-p 80` and `-P` choose. Docker uses this range, too: the default of
+/// `ip_local_port_range`.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 32768..=60999;
 
 /// A port of this node that is forwarded to one container. Each address family has its own record.
@@ -51,7 +52,8 @@ impl PortRecord {
     }
 }
 
-/// Returns the candidates for a binding, best first. Each candidate has one record per address family. `previous` lists the ports that the container had before Docker moved them to another of its networks.
+/// Returns the candidates for a binding, best first. Each candidate has one record per address family.
+/// `previous` lists the ports that the container had before Docker moved them to another of its networks.
 ///
 /// # Errors
 /// When the protocol or the address is not supported.

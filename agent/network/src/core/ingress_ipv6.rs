@@ -1,4 +1,5 @@
-//! Finds the local containers that serve IPv6 clients of published ports. `agent/network/src/ingress_ipv6.rs` configures them.
+//! Finds the local containers that serve IPv6 clients of published ports. `agent/network/src/ingress_ipv6.rs`
+//! configures them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,14 @@
-//! Describes the node's interfaces, names Skep's own, and computes the MTU of containers (option `com.docker.network.driver.mtu`).
-//! `io/links.rs` makes the interfaces. The MTU of encrypted networks is in `tunnel.rs`.
+//! Describes the node's interfaces, names Skep's own, and computes the MTU of containers (option
+//! `com.docker.network.driver.mtu`). `io/links.rs` makes the interfaces. The MTU of encrypted networks is in
+//! `tunnel.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 
-/// The interface group ("sk") for the host side of each container's veth. The nftables rules match on this group.
+/// The interface group ("sk") for the host side of each container's veth. The nftables rules match on this
+/// group.
 pub const ENDPOINT_GROUP: u32 = 0x736b;
 /// The name of each of our interfaces begins with this prefix. The iptables rules match on it.
 pub const NAME_PREFIX: &str = "skep";
@@ -16,11 +18,13 @@ pub const VXLAN_NAME: &str = "skep-vx";
 pub const TUNNEL_NAME: &str = "skep-vxe";
 /// The name of one end of the node's own veth pair. The node's network stack uses this end.
 pub const HOST_NAME: &str = "skep0";
-/// The name of the other end of the node's own veth pair. The data plane's eBPF program is attached to this end.
+/// The name of the other end of the node's own veth pair. The data plane's eBPF program is attached to this
+/// end.
 pub const HOST_PEER_NAME: &str = "skep1";
 /// The names of the interfaces that every node has.
 pub const NODE_LINKS: [&str; 4] = [VXLAN_NAME, TUNNEL_NAME, HOST_NAME, HOST_PEER_NAME];
-/// The MAC address of [`HOST_NAME`]. It is fixed because the eBPF programs contain it, and because udev would replace a random one.
+/// The MAC address of [`HOST_NAME`]. It is fixed because the eBPF programs contain it, and because udev would
+/// replace a random one.
 pub const HOST_MAC: [u8; 6] = [0x02, 0x73, 0x6b, 0x65, 0x70, 0x30];
 
 /// An interface with its addresses.
@@ -40,7 +44,8 @@ pub struct Link {
     pub addresses: Vec<IpAddr>,
     /// The same addresses as in `addresses`, each with its prefix length.
     pub subnets: Vec<IpNet>,
-    /// Addresses that are local only because of a local route. Google Cloud adds load balancer addresses this way.
+    /// Addresses that are local only because of a local route. Google Cloud adds load balancer addresses this
+    /// way.
     pub local_routes: Vec<IpAddr>,
     pub layer: LinkLayer,
     /// The index of the bridge of which this interface is a port.
@@ -113,7 +118,8 @@ impl Snapshot {
     }
 }
 
-/// Whether Skep's four node interfaces are up with the given indexes and MTU, and `skep0` has its MAC and the resolver's address.
+/// Whether Skep's four node interfaces are up with the given indexes and MTU, and `skep0` has its MAC and the
+/// resolver's address.
 pub fn are_node_links_intact(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Addr) -> bool {
     let is_right = |name: &str, index: u32| {
         snapshot
@@ -128,8 +134,8 @@ pub fn are_node_links_intact(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, r
         && host.is_some_and(|host| host.mac == HOST_MAC && host.addresses.contains(&IpAddr::V4(resolver)))
 }
 
-/// The size in bytes of the largest IP packet that a container may send. This is the underlay's MTU minus the added headers (IP, UDP
-/// 8, VXLAN 8, inner Ethernet 14: RFC 7348).
+/// The size in bytes of the largest IP packet that a container may send. This is the underlay's MTU minus the
+/// added headers (IP, UDP 8, VXLAN 8, inner Ethernet 14: RFC 7348).
 pub const fn overlay_mtu(underlay_mtu: u32, underlay: IpAddr) -> u32 {
     let overhead = match underlay {
         IpAddr::V4(_) => 50,
@@ -138,8 +144,8 @@ pub const fn overlay_mtu(underlay_mtu: u32, underlay: IpAddr) -> u32 {
     underlay_mtu.saturating_sub(overhead)
 }
 
-/// Limits `mtu` to the network's MTU option minus 50 bytes for outer headers. Like Docker, this subtracts 50 on any underlay (moby
-/// daemon/libnetwork/drivers/overlay, `maxMTU`). An option of 0 is ignored.
+/// Limits `mtu` to the network's MTU option minus 50 bytes for outer headers. Like Docker, this subtracts 50
+/// on any underlay (moby daemon/libnetwork/drivers/overlay, `maxMTU`). An option of 0 is ignored.
 pub fn network_mtu(mtu: u32, option: Option<&str>) -> u32 {
     let requested = option.and_then(|text| text.parse::<u32>().ok());
     requested

@@ -1,7 +1,8 @@
-//! Chooses the address at which this node reaches another node: the advertised one, or the local one of a node behind NAT.
+//! Chooses the address at which this node reaches another node: the advertised one, or the local one of a
+//! node behind NAT.
 //!
-//! The choice depends only on the swarm's state, so both ends agree and a restart does not change it. Equal subnets prove nothing,
-//! because unrelated cloud networks have the same default subnets.
+//! The choice depends only on the swarm's state, so both ends agree and a restart does not change it. Equal
+//! subnets prove nothing, because unrelated cloud networks have the same default subnets.
 
 use std::net::{IpAddr, Ipv4Addr};
 

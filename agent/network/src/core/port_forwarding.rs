@@ -1,4 +1,5 @@
-//! Decides how this host forwards published ports to other hosts during a migration from Docker Swarm. `agent/migrate/src/port_forwarding.rs` applies it.
+//! Decides how this host forwards published ports to other hosts during a migration from Docker Swarm.
+//! `agent/migrate/src/port_forwarding.rs` applies it.
 //!
 //! - [`host`]: this host's copy of the forwarding table, and the connection marks.
 //! - [`targets`]: chooses the hosts that get the connections, based on health checks.

@@ -1,10 +1,11 @@
-//! The managers send the keys that sign probes. This file reads them from the received state. `control/orchestrator/src/network/probe_key.rs` decides
-//! when to replace a key.
+//! The managers send the keys that sign probes. This file reads them from the received state.
+//! `control/orchestrator/src/network/probe_key.rs` decides when to replace a key.
 
 use skep_failover::Keys;
 use skep_model::Assignments;
 
-/// Returns the key that signs probes. During a key rotation, also returns a second key that is accepted on received probes.
+/// Returns the key that signs probes. During a key rotation, also returns a second key that is accepted on
+/// received probes.
 pub fn probe_keys(items: &Assignments) -> Keys {
     let Some(swarm) = &items.swarm else {
         return Keys::default();

@@ -1,4 +1,5 @@
-//! Problems of this node's network, and their remedies. `skep status` and `skep doctor` show most of them as `network-problem`.
+//! Problems of this node's network, and their remedies. `skep status` and `skep doctor` show most of them as
+//! `network-problem`.
 
 use skep_model::api::finding::{Finding, Severity};
 
@@ -6,8 +7,8 @@ use skep_model::api::finding::{Finding, Severity};
 const RETRY_REMEDY: &str = "the agent tries again by itself; see journalctl -u skep";
 
 pub const PORT_REMEDY: &str = "stop what has the port (ss -tulnp names it), or publish another one";
-/// The remedy for disabled IP forwarding. Skep does not enable forwarding if dockerd's firewall rules are missing, because the host
-/// would then be an open router.
+/// The remedy for disabled IP forwarding. Skep does not enable forwarding if dockerd's firewall rules are
+/// missing, because the host would then be an open router.
 pub const FORWARDING_REMEDY: &str = "sysctl -w net.ipv4.ip_forward=1, and write net.ipv4.ip_forward=1 into /etc/sysctl.d/99-skep.conf for the next boot";
 pub const ADDRESS_REMEDY: &str = "give an interface of this host that address again, or run docker swarm leave --force and join with the new one";
 

@@ -1,5 +1,6 @@
-//! Parses `/proc/[pid]/net/tcp` to find a container's listening ports and count its open connections. Ignores loopback sockets, and
-//! decides which TCP states count. `agent/node/src/reconciler/worker.rs` waits for ports to open and for connections to end.
+//! Parses `/proc/[pid]/net/tcp` to find a container's listening ports and count its open connections. Ignores
+//! loopback sockets, and decides which TCP states count. `agent/node/src/reconciler/worker.rs` waits for
+//! ports to open and for connections to end.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,9 @@ const CLOSING: u8 = 11;
 pub struct Sockets {
     /// Ports that accept connections from outside the container.
     pub listening: BTreeSet<u16>,
-    /// Incoming connections that still have data to exchange, or data that the client has not acknowledged. An unacknowledged FIN alone
-    /// does not count: a client that is gone would keep the task for two minutes (`tcp_orphan_retries`).
+    /// Incoming connections that still have data to exchange, or data that the client has not acknowledged.
+    /// An unacknowledged FIN alone does not count: a client that is gone would keep the task for two minutes
+    /// (`tcp_orphan_retries`).
     pub open_connections: usize,
 }
 
@@ -67,7 +69,8 @@ impl SocketEntry {
     }
 }
 
-/// Parses `sl local_address rem_address st tx_queue:rx_queue ...`. All numbers are hexadecimal. Only addresses are printed as 32-bit words in host byte order.
+/// Parses `sl local_address rem_address st tx_queue:rx_queue ...`. All numbers are hexadecimal. Only
+/// addresses are printed as 32-bit words in host byte order.
 fn parse_line(text: &str) -> Option<SocketEntry> {
     let mut words = text.split_ascii_whitespace().skip(1);
     let (address, port) = words.next()?.split_once(':')?;

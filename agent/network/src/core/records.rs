@@ -1,9 +1,10 @@
-//! When a container joins an overlay, this file checks the container's address and chooses the container's routes, gateway and MAC
-//! address. The check can fail with "is not assigned to this node" or "is in use by another container". Timeouts, MTU and
-//! `docker run -p` are in `driver.rs`.
+//! When a container joins an overlay, this file checks the container's address and chooses the container's
+//! routes, gateway and MAC address. The check can fail with "is not assigned to this node" or "is in use by
+//! another container". Timeouts, MTU and `docker run -p` are in `driver.rs`.
 //!
-//! The driver stores each network's options, because Docker sends them only once. Docker does not send them again after Docker or the
-//! agent restarts. The driver also stores each endpoint, because the endpoint's veth outlives the agent.
+//! The driver stores each network's options, because Docker sends them only once. Docker does not send them
+//! again after Docker or the agent restarts. The driver also stores each endpoint, because the endpoint's
+//! veth outlives the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -18,7 +19,8 @@ use skep_model::{Assignments, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, 
 use crate::core::host_ports::PortRecord;
 use crate::core::links::NAME_PREFIX;
 
-/// The reason why the driver refuses a request from Docker. The user sees it as the error of `docker run` or of a task.
+/// The reason why the driver refuses a request from Docker. The user sees it as the error of `docker run` or
+/// of a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     #[error(
@@ -48,7 +50,8 @@ pub enum RequestError {
 pub struct DriverRecords {
     /// The local Docker networks that stand for overlays, by the Engine's network id.
     pub twins: BTreeMap<String, LocalNetworkRecord>,
-    /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has created on this node.
+    /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has
+    /// created on this node.
     pub parts: BTreeMap<String, String>,
     /// The container endpoints, by the Engine's endpoint id.
     pub endpoints: BTreeMap<String, EndpointRecord>,
@@ -62,7 +65,8 @@ pub struct DriverRecords {
 pub struct Bridges {
     /// The interface of the Docker network `docker_gwbridge`, if that network is known to exist.
     pub gwbridge: Option<String>,
-    /// Bridges that do not belong to Docker, such as libvirt's. A new bridge counts as Docker's until it is listed here.
+    /// Bridges that do not belong to Docker, such as libvirt's. A new bridge counts as Docker's until it is
+    /// listed here.
     pub foreign: BTreeSet<String>,
 }
 
@@ -113,9 +117,10 @@ pub struct JoinRecord {
     pub alias_index: Option<u32>,
 }
 
-/// Prefix lengths for a container's routes to the DNS resolver. Docker refuses duplicate routes in a container, so each additional
-/// endpoint gets a shorter prefix. The kernel uses the most specific route. When that route's endpoint is removed, the next route
-/// takes over. Apart from the resolver, no address within these prefixes is in use.
+/// Prefix lengths for a container's routes to the DNS resolver. Docker refuses duplicate routes in a
+/// container, so each additional endpoint gets a shorter prefix. The kernel uses the most specific route.
+/// When that route's endpoint is removed, the next route takes over. Apart from the resolver, no address
+/// within these prefixes is in use.
 const RESOLVER_PREFIXES: [u8; 6] = [32, 31, 30, 29, 28, 27];
 
 /// A connected container endpoint on this node, in the form that the data plane and DNS use.
@@ -212,7 +217,8 @@ impl DriverRecords {
     /// Creates an endpoint, if the swarm has assigned the endpoint's address to this node.
     ///
     /// # Errors
-    /// When the network is unknown, the address is not assigned to this node, or a connected endpoint already has the address.
+    /// When the network is unknown, the address is not assigned to this node, or a connected endpoint already
+    /// has the address.
     pub fn create_endpoint(
         &mut self,
         items: &Assignments,
@@ -254,7 +260,8 @@ impl DriverRecords {
             let network = local_network.network_id.clone();
             return Err(RequestError::InUse { address, network });
         }
-        // Removes any stale endpoint with this address. Such an endpoint remains when Docker never sends a Leave for a container.
+        // Removes any stale endpoint with this address. Such an endpoint remains when Docker never sends a
+        // Leave for a container.
         self.endpoints
             .retain(|_, other| other.twin != request.network_id || other.address != address);
         let record = EndpointRecord {
@@ -285,7 +292,8 @@ impl DriverRecords {
         record.joined.map(|joined| joined.host_name)
     }
 
-    /// Chooses the interface names, container number and routes for a Join. The caller creates the veth, then calls [`Self::set_ifindex`].
+    /// Chooses the interface names, container number and routes for a Join. The caller creates the veth, then
+    /// calls [`Self::set_ifindex`].
     ///
     /// # Errors
     /// When the network or the endpoint is unknown.
@@ -352,7 +360,8 @@ impl DriverRecords {
         }
     }
 
-    /// Marks an endpoint as disconnected. Returns its Join record, which names the veth that the caller must remove.
+    /// Marks an endpoint as disconnected. Returns its Join record, which names the veth that the caller must
+    /// remove.
     pub fn leave(&mut self, endpoint_id: &str) -> Option<JoinRecord> {
         let record = self.endpoints.get_mut(endpoint_id)?;
         record.ports.clear();
@@ -368,7 +377,8 @@ impl DriverRecords {
         joined.any(|joined| joined.sandbox_key == sandbox_key)
     }
 
-    /// Disconnects endpoints whose veth is gone, as after a reboot or a missing Leave call. Returns whether anything changed.
+    /// Disconnects endpoints whose veth is gone, as after a reboot or a missing Leave call. Returns whether
+    /// anything changed.
     pub fn prune(&mut self, exists: impl Fn(&str, u32) -> bool) -> bool {
         let mut changed = false;
         for endpoint in self.endpoints.values_mut() {
@@ -448,8 +458,8 @@ impl DriverRecords {
     }
 }
 
-/// The destination of a placeholder route, which `io/default_route.rs` replaces with `::/0`. Engine 28 fails to start a container
-/// whose driver asks for `::/0` itself. The address is in the discard prefix (RFC 6666).
+/// The destination of a placeholder route, which `io/default_route.rs` replaces with `::/0`. Engine 28 fails
+/// to start a container whose driver asks for `::/0` itself. The address is in the discard prefix (RFC 6666).
 pub fn route_placeholder(endpoint: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::new(0x100, 0, 0, 0, 0x736b, 0x6570, 0, 0) | endpoint.to_ipv6_compatible()
 }
@@ -460,7 +470,9 @@ fn default_gateway_v6(network: &LocalNetworkRecord, endpoint: &EndpointRecord) -
         .filter(|_| endpoint.address_v6.is_some() && !network.internal)
 }
 
-/// Builds the response to Docker's Join call. All subnets of a network are on-link and share the first subnet's gateway. The IPv6 default route is an explicit static route. Otherwise Docker would use the same network for the IPv4 and IPv6 default routes, although IPv6 clients may come in through another network.
+/// Builds the response to Docker's Join call. All subnets of a network are on-link and share the first
+/// subnet's gateway. The IPv6 default route is an explicit static route. Otherwise Docker would use the same
+/// network for the IPv4 and IPv6 default routes, although IPv6 clients may come in through another network.
 fn join_response(
     container_name: &str,
     network: &LocalNetworkRecord,
@@ -501,7 +513,8 @@ fn join_response(
             network.gateway.to_string()
         },
         static_routes: routes.chain(default_v6).collect(),
-        // If the container later loses its other network, Docker gives it a default route through docker_gwbridge.
+        // If the container later loses its other network, Docker gives it a default route through
+        // docker_gwbridge.
         disable_gateway_service: network.internal,
     }
 }
@@ -516,8 +529,8 @@ fn mac_text(address: Ipv4Addr) -> String {
     mac(address).map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// Whether the task with this address is also on a network in which the local Engine assigns the addresses. If so, the task's default
-/// route uses that network's gateway, as in Swarm.
+/// Whether the task with this address is also on a network in which the local Engine assigns the addresses.
+/// If so, the task's default route uses that network's gateway, as in Swarm.
 fn has_external_gateway(items: &Assignments, network_id: &str, address: Ipv4Addr) -> bool {
     let is_this_endpoint = |attachment: &NetworkAttachment| {
         attachment.network_id == network_id && v4(&attachment.addresses) == Some(address)

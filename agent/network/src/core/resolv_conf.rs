@@ -1,8 +1,8 @@
-//! Builds the `/etc/resolv.conf` of a task's container. The file has the search domains (`--dns-search`) and options (`--dns-option`,
-//! `ndots`). Its only name server is Skep's resolver.
+//! Builds the `/etc/resolv.conf` of a task's container. The file has the search domains (`--dns-search`) and
+//! options (`--dns-option`, `ndots`). Its only name server is Skep's resolver.
 //!
-//! The resolver forwards queries to the task's own DNS servers. The file omits those servers, because some clients query all listed
-//! servers at once, and only Skep's resolver knows the swarm's names.
+//! The resolver forwards queries to the task's own DNS servers. The file omits those servers, because some
+//! clients query all listed servers at once, and only Skep's resolver knows the swarm's names.
 
 use std::fmt::Write;
 use std::net::Ipv4Addr;
@@ -10,8 +10,8 @@ use std::net::Ipv4Addr;
 use serde_json::Value;
 use skep_model::DnsConfig;
 
-/// The DNS settings of containers that have none of their own. Docker's `daemon.json` overrides the node's resolv.conf. The result has
-/// name servers only if `daemon.json` has some.
+/// The DNS settings of containers that have none of their own. Docker's `daemon.json` overrides the node's
+/// resolv.conf. The result has name servers only if `daemon.json` has some.
 pub fn defaults(resolv_conf: &str, daemon_json: &str) -> DnsConfig {
     // dockerd does not start with invalid JSON, so such a file is not in effect.
     let settings: Value = serde_json::from_str(daemon_json).unwrap_or_default();
@@ -43,7 +43,8 @@ fn or_default(values: &[String], default: &[String]) -> Vec<String> {
     if values.is_empty() { default } else { values }.to_vec()
 }
 
-/// Renders the file. Adds `ndots:0` unless the task sets `ndots`, as Docker does on user-defined networks, so that a bare service name is queried without search domains first.
+/// Renders the file. Adds `ndots:0` unless the task sets `ndots`, as Docker does on user-defined networks, so
+/// that a bare service name is queried without search domains first.
 pub fn resolv_conf(resolver: Ipv4Addr, defaults: &DnsConfig, dns: Option<&DnsConfig>) -> String {
     let dns = dns.unwrap_or(defaults);
     let search = or_default(&dns.search, &defaults.search);

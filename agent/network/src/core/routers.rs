@@ -1,4 +1,6 @@
-//! Lists the endpoints that route for other networks (`skep.network.sources`). The managers check the label when it is set, but a subnet or a node may be added inside such a network later. That network is then left out, so that the router cannot spoof the swarm's addresses.
+//! Lists the endpoints that route for other networks (`skep.network.sources`). The managers check the label
+//! when it is set, but a subnet or a node may be added inside such a network later. That network is then left
+//! out, so that the router cannot spoof the swarm's addresses.
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{MAX_ROUTED_NETWORKS, RouterEntry};

@@ -1,7 +1,9 @@
-//! Parses nftables events to detect that another program removed Skep's table, or removed rules for Skep's interfaces from other
-//! tables. `nft flush ruleset` and `firewall-cmd --reload` do that. `firewall_watcher.rs` reacts to such a loss.
+//! Parses nftables events to detect that another program removed Skep's table, or removed rules for Skep's
+//! interfaces from other tables. `nft flush ruleset` and `firewall-cmd --reload` do that.
+//! `firewall_watcher.rs` reacts to such a loss.
 //!
-//! Constants are from Linux include/uapi/linux/netfilter/nf_tables.h. Messages follow netlink(7); each has a four-byte `nfgenmsg`.
+//! Constants are from Linux include/uapi/linux/netfilter/nf_tables.h. Messages follow netlink(7); each has a
+//! four-byte `nfgenmsg`.
 
 use crate::core::firewall::TABLE;
 use crate::core::links::NAME_PREFIX;
@@ -14,9 +16,11 @@ const DELETED_RULE: u16 = NFTABLES | 8;
 /// The message type that ends a transaction.
 const NEW_GENERATION: u16 = NFTABLES | 15;
 const HEADER_LEN: usize = 16;
-/// The offset of the table's name in a message. The name follows the header, `nfgenmsg` and the first attribute's header.
+/// The offset of the table's name in a message. The name follows the header, `nfgenmsg` and the first
+/// attribute's header.
 const NAME_OFFSET: usize = HEADER_LEN + 4 + 4;
-/// The name of firewalld's table. If this table is created, firewalld has just started and does not know Skep's interfaces.
+/// The name of firewalld's table. If this table is created, firewalld has just started and does not know
+/// Skep's interfaces.
 const FIREWALLD_TABLE: &str = "firewalld";
 
 /// Records whether the current nftables transaction has removed Skep's table or rules.
@@ -68,8 +72,8 @@ fn is_for_table(message: &[u8], table: &str) -> bool {
     rest.is_some_and(|rest| rest.first() == Some(&0))
 }
 
-/// Whether the message is about a rule for Skep's interfaces. The rule must be in another program's table. Skep's own tables are
-/// ignored, because Skep replaces all their rules at each change.
+/// Whether the message is about a rule for Skep's interfaces. The rule must be in another program's table.
+/// Skep's own tables are ignored, because Skep replaces all their rules at each change.
 fn mentions_skep_interface(message: &[u8]) -> bool {
     let ours = NAME_PREFIX.as_bytes();
     !table_name(message).starts_with(ours) && table_name(message).windows(ours.len()).any(|part| part == ours)

@@ -1,5 +1,6 @@
-//! Sample firewall scripts, one for each table, with every kind of rule that Skep writes. `skep doctor` and `docker swarm init` check
-//! these scripts with `nft`, because one version of `nft` may refuse what another accepts.
+//! Sample firewall scripts, one for each table, with every kind of rule that Skep writes. `skep doctor` and
+//! `docker swarm init` check these scripts with `nft`, because one version of `nft` may refuse what another
+//! accepts.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -53,7 +54,8 @@ fn port_forwarding_script() -> String {
     rules::script(&host, &forwards, &interfaces) + &rules::script(&host, &forwards, &[])
 }
 
-/// Returns the table of a host that forwards two ports to two other hosts: a TCP port with an allow list, and a UDP port that needs client addresses.
+/// Returns the table of a host that forwards two ports to two other hosts: a TCP port with an allow list, and
+/// a UDP port that needs client addresses.
 pub fn forwarding_table() -> HostTable {
     let others = BTreeSet::from([2, 3].map(|last| Ipv4Addr::new(192, 0, 2, last)));
     let limited = ForwardedPort {
@@ -108,7 +110,8 @@ fn host_script() -> String {
     })
 }
 
-/// Returns a container with two `docker run -p` ports. One port is bound to all addresses, and the other to a single address.
+/// Returns a container with two `docker run -p` ports. One port is bound to all addresses, and the other to a
+/// single address.
 fn container() -> ConnectedEndpoint {
     let port = |protocol: Protocol, host_ip| PortRecord {
         protocol: protocol.number(),
@@ -181,7 +184,8 @@ fn allow_list_tables() -> Tables {
 mod tests {
     use super::*;
 
-    /// nft refuses keywords as names, and new versions add keywords. For example, `tunnel` became a keyword in 1.1.7.
+    /// nft refuses keywords as names, and new versions add keywords. For example, `tunnel` became a keyword
+    /// in 1.1.7.
     #[test]
     fn no_name_can_become_a_word_of_nft() {
         let scripts = scripts().concat();

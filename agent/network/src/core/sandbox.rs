@@ -1,5 +1,6 @@
-//! The nftables rules inside a container's network namespace. They redirect DNS queries from Docker's resolver to the node's DNS, and
-//! exempt connections from connection tracking. `io/sandbox.rs` and `agent/node/src/reconciler/worker.rs` apply the rules.
+//! The nftables rules inside a container's network namespace. They redirect DNS queries from Docker's
+//! resolver to the node's DNS, and exempt connections from connection tracking. `io/sandbox.rs` and
+//! `agent/node/src/reconciler/worker.rs` apply the rules.
 
 use std::net::SocketAddrV4;
 
@@ -7,12 +8,14 @@ use skep_dns::CONTAINER_QUERY_MARK;
 
 use crate::core::dns_records::DOCKER_RESOLVER;
 
-/// Where the node's DNS listens inside each container. Port 53 stays free for a container's own DNS server. The port is above
-/// `net.ipv4.ip_local_port_range`, and it is fixed so that tracked flows stay valid when the agent restarts.
+/// Where the node's DNS listens inside each container. Port 53 stays free for a container's own DNS server.
+/// The port is above `net.ipv4.ip_local_port_range`, and it is fixed so that tracked flows stay valid when
+/// the agent restarts.
 pub const LISTEN_ADDRESS: SocketAddrV4 = SocketAddrV4::new(DOCKER_RESOLVER, 61053);
 
-/// Returns the script that redirects a container's DNS queries to [`LISTEN_ADDRESS`]. Docker's resolver does not know the swarm's
-/// names. The node's DNS can still query Docker's resolver, because the rules skip its marked packets.
+/// Returns the script that redirects a container's DNS queries to [`LISTEN_ADDRESS`]. Docker's resolver does
+/// not know the swarm's names. The node's DNS can still query Docker's resolver, because the rules skip its
+/// marked packets.
 pub fn dns_redirect_script() -> String {
     let redirect = |protocol: &str| {
         format!(
@@ -40,8 +43,9 @@ pub fn dns_redirect_removal_script() -> &'static str {
     "table ip skep_names\ndelete table ip skep_names\n"
 }
 
-/// The script that turns off connection tracking in a container. Tracking is one of the costliest steps on a packet's path, and a full
-/// table (nf_conntrack_max) would end connections. The loopback stays tracked, because DNS queries need NAT there.
+/// The script that turns off connection tracking in a container. Tracking is one of the costliest steps on a
+/// packet's path, and a full table (nf_conntrack_max) would end connections. The loopback stays tracked,
+/// because DNS queries need NAT there.
 pub const NOTRACK_SCRIPT: &str = "table inet skep
 delete table inet skep
 table inet skep {

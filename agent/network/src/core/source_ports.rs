@@ -1,8 +1,10 @@
-//! Firewall rules that keep outgoing connections from using a published port as their source port. The uplinks' eBPF program cannot
-//! query the kernel's connection tracking, so it would deliver the replies to the service that publishes the port.
+//! Firewall rules that keep outgoing connections from using a published port as their source port. The
+//! uplinks' eBPF program cannot query the kernel's connection tracking, so it would deliver the replies to
+//! the service that publishes the port.
 //!
-//! The kernel's masquerading keeps a container's source port if it can, even if the agent has a socket on that port
-//! (`io/port_guard.rs`). So these rules run before Docker's rules and give such a connection another port.
+//! The kernel's masquerading keeps a container's source port if it can, even if the agent has a socket on
+//! that port (`io/port_guard.rs`). So these rules run before Docker's rules and give such a connection
+//! another port.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +16,13 @@ use crate::core::ports::{protocol_name, ranges};
 /// The lowest port that a process can bind without privileges.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
-/// Returns the nft set and chains that move outgoing connections off published ports; empty if no port is published.
+/// Returns the nft set and chains that move outgoing connections off published ports; empty if no port is
+/// published.
 ///
-/// Connections from Docker's bridges and from overlay networks are always masqueraded. Connections from other interfaces, such as a
-/// VPN, may or may not be masqueraded, so the rules must find out. If a masqueraded packet would leave with a published source port,
-/// the rules drop it and remember the interface that it came from. The sender's next packet then gets another port.
+/// Connections from Docker's bridges and from overlay networks are always masqueraded. Connections from other
+/// interfaces, such as a VPN, may or may not be masqueraded, so the rules must find out. If a masqueraded
+/// packet would leave with a published source port, the rules drop it and remember the interface that it came
+/// from. The sender's next packet then gets another port.
 pub fn chains(tables: &Tables) -> String {
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
     let ingress = tables.ingress.iter().map(|entry| entry.ifindex);
@@ -35,7 +39,8 @@ pub fn chains(tables: &Tables) -> String {
         };
         for (family, ports) in [("ipv4", v4), ("ipv6", v6)] {
             if !ports.is_empty() {
-                // The set has no name, because nft 1.0.6 crashes when listing a named port set if a newer nft has created that set.
+                // The set has no name, because nft 1.0.6 crashes when listing a named port set if a newer nft
+                // has created that set.
                 let ports = ranges(ports).join(", ");
                 let is_taken = format!("meta nfproto {family} {name} sport {{ {ports} }}");
                 dispatch += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");
@@ -70,7 +75,8 @@ pub fn chains(tables: &Tables) -> String {
     )
 }
 
-/// Returns the chain that replaces a published source port. Even the node's own sockets can get such a port while the agent is down.
+/// Returns the chain that replaces a published source port. Even the node's own sockets can get such a port
+/// while the agent is down.
 fn remap_chain(name: &str, first: u16, last: u16) -> String {
     let masquerade = format!("meta l4proto {name} masquerade to :{first}-{last}");
     format!(
@@ -85,8 +91,9 @@ fn remap_chain(name: &str, first: u16, last: u16) -> String {
     )
 }
 
-/// Returns the ports that the uplink's eBPF program intercepts or checks on the node's own addresses. UDP ports in host mode are left
-/// out. A UDP server may send first, and its peers expect the packets to come from the server's own port.
+/// Returns the ports that the uplink's eBPF program intercepts or checks on the node's own addresses. UDP
+/// ports in host mode are left out. A UDP server may send first, and its peers expect the packets to come
+/// from the server's own port.
 fn intercepted_ports(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
     let is_taken = |entry: &&PublishedEntry| {
         let keeps_port = entry.flags & published::HOST != 0 && protocol == Protocol::Udp;
@@ -96,7 +103,8 @@ fn intercepted_ports(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet
     entries.map(|entry| entry.published_port).collect()
 }
 
-/// Returns the first and last port of the longest range of free ports. Returns `None` if `taken` is empty or leaves no port free.
+/// Returns the first and last port of the longest range of free ports. Returns `None` if `taken` is empty or
+/// leaves no port free.
 fn widest_gap(taken: &BTreeSet<u16>) -> Option<(u16, u16)> {
     if taken.is_empty() {
         return None;

@@ -1,7 +1,11 @@
-//! Decides which tasks get connections to a service's VIP or published port, taking `skep.ingress.mode` into account. Ended and
-//! unreachable tasks get none. Also reports networks and ports that this node cannot serve, with texts such as "has no subnet".
+//! Decides which tasks get connections to a service's VIP or published port, taking `skep.ingress.mode` into
+//! account. Ended and unreachable tasks get none. Also reports networks and ports that this node cannot
+//! serve, with texts such as "has no subnet".
 //!
-//! A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A backend is a task that runs, is not draining, and is on a live node. If a service has no backend of this kind, it uses its tasks on silent nodes. A node is silent if its agent is down but its kernel still responds. A backend on this node always has a connected endpoint.
+//! A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A
+//! backend is a task that runs, is not draining, and is on a live node. If a service has no backend of this
+//! kind, it uses its tasks on silent nodes. A node is silent if its agent is down but its kernel still
+//! responds. A backend on this node always has a connected endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,7 +33,8 @@ use crate::core::{allow_lists, peer_addresses, routers};
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
     pub items: &'a Assignments,
-    /// Whether each node is alive according to the probes, by node index. Nodes without an entry count as alive.
+    /// Whether each node is alive according to the probes, by node index. Nodes without an entry count as
+    /// alive.
     pub alive: &'a BTreeMap<u32, bool>,
     /// Nodes whose agent does not respond to probes, but whose kernel still does.
     pub silent: &'a BTreeSet<u32>,
@@ -38,11 +43,13 @@ pub struct Inputs<'a> {
     pub uplinks: &'a [UplinkEntry],
     /// Ports that another process on this node has bound. The data plane does not serve these ports.
     pub occupied_ports: &'a BTreeSet<Port>,
-    /// The hashes of the tasks that each node reports as ended, by node index. `items` may still list these tasks.
+    /// The hashes of the tasks that each node reports as ended, by node index. `items` may still list these
+    /// tasks.
     pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
     /// For each floating IP, this node's interface for that address.
     pub floating_ip_interfaces: &'a Placements,
-    /// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last address.
+    /// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the
+    /// last address.
     pub tunnel_addresses: &'a BTreeMap<u32, Vec<Ipv4Addr>>,
     pub self_index: u32,
     /// The size in bytes of the largest IP packet that a container may send.
@@ -73,11 +80,13 @@ impl Inputs<'_> {
             .any(|local| local.network_id == endpoint.network_id && Some(local.address) == address)
     }
 
-    /// Returns a predicate that tells whether an endpoint gets new connections. Normally only reachable endpoints qualify. If a
-    /// service has no reachable endpoint on a network, it falls back on nodes whose agent is down.
+    /// Returns a predicate that tells whether an endpoint gets new connections. Normally only reachable
+    /// endpoints qualify. If a service has no reachable endpoint on a network, it falls back on nodes whose
+    /// agent is down.
     fn backend_filter(&self) -> impl Fn(&EndpointAssignment) -> bool {
         let is_preferred = |endpoint: &EndpointAssignment| !endpoint.draining && self.is_reachable(endpoint);
-        // `served` lists the services that have a reachable endpoint. It is filled only while some node's agent is down.
+        // `served` lists the services that have a reachable endpoint. It is filled only while some node's
+        // agent is down.
         let endpoints = self.items.endpoints.values();
         let preferred = endpoints.filter(|endpoint| !self.silent.is_empty() && is_preferred(endpoint));
         let served: BTreeSet<(&str, &str)> = preferred
@@ -138,7 +147,8 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     built
 }
 
-/// Returns a copy of the assignments for DNS and the gateway. In the copy, endpoints that get no new connections are marked as draining.
+/// Returns a copy of the assignments for DNS and the gateway. In the copy, endpoints that get no new
+/// connections are marked as draining.
 pub fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
     let mut items = inputs.items.clone();
     let is_chosen = inputs.backend_filter();
@@ -163,8 +173,8 @@ pub fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
     items
 }
 
-/// Hashes a task's id to the first 8 bytes, big-endian, of its SHA-256 (FIPS 180-4). All nodes of all versions must compute the same
-/// hash, because it decides which task gets a connection to a published port.
+/// Hashes a task's id to the first 8 bytes, big-endian, of its SHA-256 (FIPS 180-4). All nodes of all
+/// versions must compute the same hash, because it decides which task gets a connection to a published port.
 pub fn task_hash(task_id: &str) -> u64 {
     let digest = digest::digest(&digest::SHA256, task_id.as_bytes());
     digest
@@ -194,7 +204,8 @@ fn network_entries(network: &NetworkAssignment, mtu: u32) -> Result<Vec<NetworkE
         .collect()
 }
 
-/// Returns the IPv6 entry for an ingress network without an IPv6 subnet, if a local container has a derived address there.
+/// Returns the IPv6 entry for an ingress network without an IPv6 subnet, if a local container has a derived
+/// address there.
 fn derived_ingress_entry(inputs: &Inputs<'_>, entries: &[NetworkEntry]) -> Option<NetworkEntry> {
     let mut locals = inputs.locals.values();
     let local = locals.find(|local| local.address_v6 == Some(ingress_ipv6::derive(local.address)))?;
@@ -209,7 +220,8 @@ fn derived_ingress_entry(inputs: &Inputs<'_>, entries: &[NetworkEntry]) -> Optio
     })
 }
 
-/// Builds the entry for one address family. All `subnets` belong to that family and use the first subnet's gateway.
+/// Builds the entry for one address family. All `subnets` belong to that family and use the first subnet's
+/// gateway.
 fn network_entry(
     network: &NetworkAssignment,
     subnets: &[&IpamConfig],
@@ -269,8 +281,8 @@ fn endpoint_entries(
     inputs: &Inputs<'_>,
     networks: &BTreeMap<&str, &NetworkAssignment>,
 ) -> Vec<EndpointEntry> {
-    // Local endpoints come from the driver, not from the managers. A task's network must work before the task's process starts, and
-    // before any manager knows that the task runs.
+    // Local endpoints come from the driver, not from the managers. A task's network must work before the
+    // task's process starts, and before any manager knows that the task runs.
     let mut entries: BTreeMap<(u32, IpAddr), EndpointEntry> = BTreeMap::new();
     for local in inputs.locals.values() {
         let plugged = LocalEndpoint {
@@ -350,7 +362,8 @@ fn add_published_ports(inputs: &Inputs<'_>, published: &PublishedServiceAssignme
         return;
     };
     let tasks_v4 = published_tasks(inputs, published, |addresses| v4(addresses).map(Into::into));
-    // A port that is tied to an IPv6 address needs its IPv4 entry too, because the node's own processes connect by IPv4.
+    // A port that is tied to an IPv6 address needs its IPv4 entry too, because the node's own processes
+    // connect by IPv4.
     let tasks_v6 = published
         .has_ipv6
         .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));
@@ -436,7 +449,8 @@ fn flags(item: &PublishedServiceAssignment) -> u32 {
         }
 }
 
-/// The metrics port that containers reach on the resolver's address. `None` if metrics are off or use another address.
+/// The metrics port that containers reach on the resolver's address. `None` if metrics are off or use another
+/// address.
 fn metrics_port(items: &Assignments) -> Option<u16> {
     let listen: SocketAddr = items.swarm.as_ref()?.metrics.as_ref()?.listen.parse().ok()?;
     (listen.ip().is_unspecified() || listen.ip() == RESOLVER).then_some(listen.port())

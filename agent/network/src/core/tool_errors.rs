@@ -1,9 +1,11 @@
-//! Shortens the error output of `nft` and `iptables`, because `nft` prints several lines for every unexpected word.
+//! Shortens the error output of `nft` and `iptables`, because `nft` prints several lines for every unexpected
+//! word.
 
 /// Extracts the first error message from the output, together with the script line that nft refused.
 pub fn first_error(output: &str) -> String {
     let lines: Vec<&str> = output.lines().map(str::trim).collect();
-    // Lines that start with `#` are warnings. iptables prints them if another variant (such as iptables-legacy) has rules.
+    // Lines that start with `#` are warnings. iptables prints them if another variant (such as
+    // iptables-legacy) has rules.
     let mut messages = lines
         .iter()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));

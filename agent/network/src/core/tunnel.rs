@@ -1,8 +1,9 @@
-//! The rules of encrypted networks: the lifetime of WireGuard key pairs, the UDP ports, the peers and the MTU. The task in
-//! `agent/network/src/tunnel.rs` applies these rules.
+//! The rules of encrypted networks: the lifetime of WireGuard key pairs, the UDP ports, the peers and the
+//! MTU. The task in `agent/network/src/tunnel.rs` applies these rules.
 //!
-//! Each key pair has its own WireGuard device. The device's number is called the *slot*. During a key rotation, the old key's device
-//! keeps working until all nodes have learned the new key. So no packet is delayed or lost.
+//! Each key pair has its own WireGuard device. The device's number is called the *slot*. During a key
+//! rotation, the old key's device keeps working until all nodes have learned the new key. So no packet is
+//! delayed or lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,7 +18,8 @@ use crate::core::peer_addresses;
 
 /// The UDP port of the first WireGuard device (slot 0). The second device uses the next port.
 const FIRST_PORT: u16 = 7947;
-/// How many low bits of a tunnel address hold the node's index. The next bit selects one of the node's two WireGuard devices.
+/// How many low bits of a tunnel address hold the node's index. The next bit selects one of the node's two
+/// WireGuard devices.
 const INDEX_BITS: u32 = 27;
 /// A key pair is replaced after this many seconds, as in Swarm.
 const KEY_LIFETIME_SECS: u64 = 12 * 3600;
@@ -34,8 +36,8 @@ pub fn port(slot: u32) -> u16 {
     FIRST_PORT + (slot & 1) as u16
 }
 
-/// The MTU of a WireGuard device, given the containers' MTU on unencrypted networks. It is the underlay's MTU minus the headers (IPv4
-/// 20, UDP 8, WireGuard 32), rounded down to WireGuard's padding of 16 bytes.
+/// The MTU of a WireGuard device, given the containers' MTU on unencrypted networks. It is the underlay's MTU
+/// minus the headers (IPv4 20, UDP 8, WireGuard 32), rounded down to WireGuard's padding of 16 bytes.
 pub const fn device_mtu(overlay_mtu: u32) -> u32 {
     (overlay_mtu + VXLAN_OVERHEAD).saturating_sub(60) & !15
 }
@@ -89,8 +91,9 @@ pub fn peers(items: &Assignments) -> BTreeMap<Bytes, Peer> {
     peers
 }
 
-/// Each node's addresses inside the tunnel, by node index. Packets may come from any of these addresses, and are sent to the last one.
-/// The last address belongs to the newest key that has a session, so a new key is used only once it works.
+/// Each node's addresses inside the tunnel, by node index. Packets may come from any of these addresses, and
+/// are sent to the last one. The last address belongs to the newest key that has a session, so a new key is
+/// used only once it works.
 pub fn tunnel_addresses(
     items: &Assignments,
     peers: &BTreeMap<Bytes, Peer>,
@@ -105,7 +108,8 @@ pub fn tunnel_addresses(
     nodes(items).filter_map(node_addresses).collect()
 }
 
-/// Whether this node has a WireGuard session with every live node. A node without a session has not learned this node's key yet.
+/// Whether this node has a WireGuard session with every live node. A node without a session has not learned
+/// this node's key yet.
 pub fn has_all_sessions(
     items: &Assignments,
     sessions: &BTreeSet<Bytes>,
@@ -159,7 +163,8 @@ impl Keys {
         self.pairs.last()
     }
 
-    /// Whether the key pair should be replaced. A pair whose creation time is far in the future (a wrong clock) is replaced, too.
+    /// Whether the key pair should be replaced. A pair whose creation time is far in the future (a wrong
+    /// clock) is replaced, too.
     pub fn is_expired(&self, now_s: u64) -> bool {
         self.newest()
             .is_none_or(|pair| now_s.abs_diff(pair.made_s) >= KEY_LIFETIME_SECS)
@@ -179,8 +184,8 @@ impl Keys {
         true
     }
 
-    /// Takes the next step of a key rotation if it is due, and returns whether anything changed. `reached` means that all other nodes
-    /// have a session with the newest key.
+    /// Takes the next step of a key rotation if it is due, and returns whether anything changed. `reached`
+    /// means that all other nodes have a session with the newest key.
     pub fn advance(&mut self, reached: bool, now_s: u64) -> bool {
         let [_, new] = self.pairs.as_slice() else {
             return false;
@@ -192,7 +197,8 @@ impl Keys {
             }
             return reached;
         }
-        // The old pair can be removed soon, because other nodes switch to the newest key once they have a session with it.
+        // The old pair can be removed soon, because other nodes switch to the newest key once they have a
+        // session with it.
         let is_over = reached && now_s.abs_diff(self.since_s) >= OLD_KEY_GRACE_SECS;
         if is_over {
             self.pairs.remove(0);
@@ -200,7 +206,8 @@ impl Keys {
         is_over
     }
 
-    /// Drops all key pairs except the newest. Call this only while no device exists, because a device may still use an older pair.
+    /// Drops all key pairs except the newest. Call this only while no device exists, because a device may
+    /// still use an older pair.
     pub fn retain_newest(&mut self) {
         if let Some(newest) = self.pairs.pop() {
             self.sending = newest.slot;
@@ -305,7 +312,8 @@ mod tests {
     #[test]
     fn sizes_leave_room_for_both_headers() {
         assert_eq!((device_mtu(1450), encrypted_mtu(1450)), (1440, 1390));
-        // 1410 is rounded down to a multiple of 16, because WireGuard's padding would otherwise make the packet too big.
+        // 1410 is rounded down to a multiple of 16, because WireGuard's padding would otherwise make the
+        // packet too big.
         assert_eq!((device_mtu(1420), encrypted_mtu(1420)), (1408, 1358));
     }
 

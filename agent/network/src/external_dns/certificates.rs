@@ -1,6 +1,7 @@
-//! Chooses the certificate for DNS over TLS. A gateway certificate is used if it covers the name that the client asks for. If the
-//! client sends no name, the zones' names are tried instead. If no gateway certificate matches, the node uses its own certificate. A
-//! client can check that certificate against the swarm's authority (`docker swarm ca`).
+//! Chooses the certificate for DNS over TLS. A gateway certificate is used if it covers the name that the
+//! client asks for. If the client sends no name, the zones' names are tried instead. If no gateway
+//! certificate matches, the node uses its own certificate. A client can check that certificate against the
+//! swarm's authority (`docker swarm ca`).
 
 use std::sync::Arc;
 
@@ -34,7 +35,8 @@ struct CertificateCache {
 }
 
 impl Certificates {
-    /// Reads the certificates that have changed. Returns an error text if the node's own certificate cannot be used.
+    /// Reads the certificates that have changed. Returns an error text if the node's own certificate cannot
+    /// be used.
     pub fn sync(&self, identity: &Identity, items: &Assignments) -> Option<String> {
         let mut cache = self.0.write();
         let cache = &mut *cache;
@@ -69,7 +71,8 @@ impl Certificates {
         }
     }
 
-    /// Builds the TLS configuration that all connections share. The certificate is chosen anew for each handshake.
+    /// Builds the TLS configuration that all connections share. The certificate is chosen anew for each
+    /// handshake.
     pub fn config(self: &Arc<Self>) -> anyhow::Result<Arc<ServerConfig>> {
         let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
         let builder = builder

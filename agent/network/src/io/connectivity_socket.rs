@@ -1,5 +1,6 @@
-//! Sockets for test packets. Nodes use these packets to test the path that overlay traffic takes. The packets leave as VXLAN packets,
-//! and come in through the VXLAN device. `core/connectivity/frame.rs` defines their format.
+//! Sockets for test packets. Nodes use these packets to test the path that overlay traffic takes. The packets
+//! leave as VXLAN packets, and come in through the VXLAN device. `core/connectivity/frame.rs` defines their
+//! format.
 
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -38,7 +39,8 @@ pub struct TestSocket {
 }
 
 impl TestSocket {
-    /// `address` is this node's address for packets between nodes. `port` is the UDP port that tests are sent to.
+    /// `address` is this node's address for packets between nodes. `port` is the UDP port that tests are sent
+    /// to.
     ///
     /// # Errors
     /// When a socket cannot be opened.
@@ -62,7 +64,8 @@ impl TestSocket {
         socket.send_to(bytes, (to, self.port)).map(|_| ())
     }
 
-    /// Receives the next test frame into `buffer`, starting at the Ethernet header. Returns the frame's length.
+    /// Receives the next test frame into `buffer`, starting at the Ethernet header. Returns the frame's
+    /// length.
     ///
     /// # Errors
     /// When the socket fails.

@@ -1,7 +1,8 @@
 //! Gives a task an IPv6 default route through each of its networks that has IPv6 and is not internal.
 //!
-//! Docker adds a placeholder route when the task's interface is ready. The placeholder is replaced once, so a default route that the
-//! task has deleted (the kill switch of a VPN) does not come back when the agent restarts.
+//! Docker adds a placeholder route when the task's interface is ready. The placeholder is replaced once, so a
+//! default route that the task has deleted (the kill switch of a VPN) does not come back when the agent
+//! restarts.
 
 use std::net::Ipv6Addr;
 
@@ -14,7 +15,8 @@ use crate::core::records::{ConnectedEndpoint, route_placeholder};
 use crate::io::links::{LinkError, netlink_error};
 use crate::io::{namespace, sandbox};
 
-/// The base metric, to which each endpoint adds its interface index. It is above the kernel's default of 1024, so that the task's own default route wins.
+/// The base metric, to which each endpoint adds its interface index. It is above the kernel's default of
+/// 1024, so that the task's own default route wins.
 const BASE_METRIC: u32 = 1 << 20;
 
 /// Returns `false` if the namespace or the placeholder does not exist.

@@ -1,6 +1,8 @@
-//! Creates, serves and removes the Unix socket `skep.sock`, on which Docker calls Skep's network driver (`driver.rs`).
+//! Creates, serves and removes the Unix socket `skep.sock`, on which Docker calls Skep's network driver
+//! (`driver.rs`).
 //!
-//! Every response has status 200, and errors go in the body's `Err` field (moby pkg/plugins). Dockerd retries a call that times out, so every call must be idempotent.
+//! Every response has status 200, and errors go in the body's `Err` field (moby pkg/plugins). Dockerd retries
+//! a call that times out, so every call must be idempotent.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +22,8 @@ use crate::driver::Driver;
 /// The file name of the socket. The Engine finds the driver by this name.
 const SOCKET_NAME: &str = "skep.sock";
 
-/// Binds `<plugin_dir>/skep.sock`, replacing a stale socket file, and serves `driver` on it for as long as the process lives.
+/// Binds `<plugin_dir>/skep.sock`, replacing a stale socket file, and serves `driver` on it for as long as
+/// the process lives.
 ///
 /// Must be called within a tokio runtime.
 ///
@@ -43,8 +46,8 @@ pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Removes the socket file. If a stale file remains, the Engine waits 15 s whenever it lists drivers. Without the file, only calls
-/// that need this driver wait 15 s.
+/// Removes the socket file. If a stale file remains, the Engine waits 15 s whenever it lists drivers. Without
+/// the file, only calls that need this driver wait 15 s.
 ///
 /// # Errors
 /// When the file cannot be removed.

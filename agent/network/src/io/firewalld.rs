@@ -1,6 +1,6 @@
-//! Makes firewalld trust Skep's interfaces, as dockerd does for its bridges. Otherwise firewalld rejects containers' packets to the
-//! outside and to their node. The errors "firewalld did not" and "firewalld refused to" come from here. `firewall_watcher.rs` decides
-//! how often the setting is checked.
+//! Makes firewalld trust Skep's interfaces, as dockerd does for its bridges. Otherwise firewalld rejects
+//! containers' packets to the outside and to their node. The errors "firewalld did not" and "firewalld
+//! refused to" come from here. `firewall_watcher.rs` decides how often the setting is checked.
 //!
 //! The settings are not permanent: a reload of firewalld or a reboot undoes them.
 
@@ -23,7 +23,8 @@ const SERVICE: &str = "org.fedoraproject.FirewallD1";
 /// The firewalld zone that accepts and forwards all packets. This zone always exists.
 const ZONE: &str = "trusted";
 
-/// Puts Skep's interfaces into a zone that lets their packets pass, unless the user has chosen another zone for them.
+/// Puts Skep's interfaces into a zone that lets their packets pass, unless the user has chosen another zone
+/// for them.
 ///
 /// # Errors
 /// When firewalld refuses.
@@ -109,7 +110,8 @@ async fn dbus_call<T: DeserializeOwned>(
 ) -> Result<T, ToolError> {
     let mut busctl = Command::new("busctl");
     busctl.args(["--json=short", "--auto-start=no", "call"]);
-    // The variable is removed, because systemd would otherwise treat busctl's error reports as messages from the agent.
+    // The variable is removed, because systemd would otherwise treat busctl's error reports as messages from
+    // the agent.
     busctl.env_remove("NOTIFY_SOCKET");
     let output = busctl.args(object).args(args).kill_on_drop(true).output();
     let output = timeout(CALL_TIMEOUT, output)

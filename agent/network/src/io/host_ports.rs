@@ -1,5 +1,6 @@
-//! Binds the ports that containers on overlays publish on this node, so that a port has only one owner. The firewall forwards IPv4
-//! clients before they reach these sockets. IPv6 clients are served by `port_proxy.rs`.
+//! Binds the ports that containers on overlays publish on this node, so that a port has only one owner. The
+//! firewall forwards IPv4 clients before they reach these sockets. IPv6 clients are served by
+//! `port_proxy.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -24,7 +25,8 @@ const DNS_PORT: u16 = 53;
 /// The address of systemd-resolved, which no interface lists.
 const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const BACKLOG: i32 = 1024;
-/// A released port stays bound until its proxy has stopped, and until child processes that are starting have called `exec`.
+/// A released port stays bound until its proxy has stopped, and until child processes that are starting have
+/// called `exec`.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RELEASE_ATTEMPTS: u32 = 40;
 
@@ -144,7 +146,8 @@ impl HostPorts {
         self.reserved.retain(|record, _| used.contains(record));
     }
 
-    /// Binds the ports of containers that outlived the previous agent. Returns a message for each port that cannot be bound.
+    /// Binds the ports of containers that outlived the previous agent. Returns a message for each port that
+    /// cannot be bound.
     pub fn restore(
         &mut self,
         endpoints: &BTreeMap<String, EndpointRecord>,
@@ -194,7 +197,8 @@ impl HostPorts {
     }
 }
 
-/// Port 53 is bound on each address separately, because the wildcard address would conflict with the node's own resolver.
+/// Port 53 is bound on each address separately, because the wildcard address would conflict with the node's
+/// own resolver.
 fn ipv4_addresses(record: &PortRecord, snapshot: &Snapshot) -> BTreeSet<IpAddr> {
     if record.host_port != DNS_PORT || !record.host_ip.is_unspecified() {
         return BTreeSet::from([record.host_ip]);
@@ -227,7 +231,8 @@ fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Formats a bind error in Docker's wording. It must be lower case: the task reconciler treats the capitalized form as an IP address conflict, and would retry silently.
+/// Formats a bind error in Docker's wording. It must be lower case: the task reconciler treats the
+/// capitalized form as an IP address conflict, and would retry silently.
 fn describe_bind_error(record: &PortRecord, error: &io::Error) -> String {
     let address = SocketAddr::new(record.host_ip, record.host_port);
     let protocol = protocol_name(record.port().protocol);

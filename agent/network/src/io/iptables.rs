@@ -1,7 +1,9 @@
-//! Runs `iptables` to let Skep's packets pass, with rules in Docker's chain DOCKER-USER or in FORWARD. `core/firewall.rs`
-//! defines the rules and chooses the chain. `firewall_watcher.rs` decides how often the rules are checked.
+//! Runs `iptables` to let Skep's packets pass, with rules in Docker's chain DOCKER-USER or in FORWARD.
+//! `core/firewall.rs` defines the rules and chooses the chain. `firewall_watcher.rs` decides how often the
+//! rules are checked.
 //!
-//! An accept in our own table cannot override FORWARD's DROP policy, because a packet must pass every base chain of a hook (nft(8)).
+//! An accept in our own table cannot override FORWARD's DROP policy, because a packet must pass every base
+//! chain of a hook (nft(8)).
 
 use std::io;
 use std::process::Output;
@@ -21,9 +23,10 @@ const IPV4: &str = "iptables";
 const IPV6: &str = "ip6tables";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they are not needed there. If
-/// INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too. Returns whether DOCKER-USER is in use. In that case,
-/// dockerd manages forwarding and sets a policy that blocks unwanted traffic.
+/// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they
+/// are not needed there. If INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too.
+/// Returns whether DOCKER-USER is in use. In that case, dockerd manages forwarding and sets a policy that
+/// blocks unwanted traffic.
 ///
 /// # Errors
 /// When iptables refuses.
@@ -43,16 +46,18 @@ pub async fn ensure() -> Result<bool, ToolError> {
     Ok(has_docker_chain)
 }
 
-/// Sets the IPv6 FORWARD policy to DROP, and adds Skep's accept rules. Call this before turning on forwarding, so that the host does
-/// not become an open router. Docker 28 does the same.
+/// Sets the IPv6 FORWARD policy to DROP, and adds Skep's accept rules. Call this before turning on
+/// forwarding, so that the host does not become an open router. Docker 28 does the same.
 ///
-/// With br_netfilter, the policy also applies to bridged frames, such as those of virtual machines. A rule keeps accepting them.
+/// With br_netfilter, the policy also applies to bridged frames, such as those of virtual machines. A rule
+/// keeps accepting them.
 ///
 /// # Errors
 /// When ip6tables is missing or refuses.
 pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
     let forward = list(IPV6, Chain::Forward).await?.unwrap_or_default();
-    // The rule is added only if br_netfilter is loaded. Otherwise it would load the module, which also starts filtering bridged IPv4.
+    // The rule is added only if br_netfilter is loaded. Otherwise it would load the module, which also starts
+    // filtering bridged IPv4.
     if forward.contains("-P FORWARD ACCEPT") && sysctl::has_bridge_netfilter() {
         let rule = bridged_rule();
         if !has_rule(IPV6, Chain::Forward, &rule).await? {
@@ -114,7 +119,8 @@ pub async fn remove() -> Result<(), ToolError> {
     Ok(())
 }
 
-/// Inserts the rule that accepts forwarded connections at the top of DOCKER-USER or FORWARD, if that chain may block packets.
+/// Inserts the rule that accepts forwarded connections at the top of DOCKER-USER or FORWARD, if that chain
+/// may block packets.
 ///
 /// # Errors
 /// When iptables refuses.
@@ -164,7 +170,8 @@ fn count_own_rules(rules: &str) -> usize {
     rules.lines().filter(|line| is_own_rule(line)).count()
 }
 
-/// Lists a chain's rules. Returns `None` if the chain is missing, or if iptables is missing (possible with Docker's nftables backend).
+/// Lists a chain's rules. Returns `None` if the chain is missing, or if iptables is missing (possible with
+/// Docker's nftables backend).
 async fn list(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolError> {
     match run(tool, "list a chain", &["-S", chain.name()], &[]).await {
         Ok(output) if output.status.success() => {

@@ -1,5 +1,6 @@
-//! The file `tunnel.json` with this node's WireGuard keys. Because the keys are stored, other nodes recognise this node even if it
-//! starts while no manager can be reached. `core/tunnel.rs` decides when the keys are replaced.
+//! The file `tunnel.json` with this node's WireGuard keys. Because the keys are stored, other nodes recognise
+//! this node even if it starts while no manager can be reached. `core/tunnel.rs` decides when the keys are
+//! replaced.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +22,8 @@ impl KeyFile {
         }
     }
 
-    /// Reads the keys. Returns `None` if the file is missing or invalid. The node then generates and announces new keys.
+    /// Reads the keys. Returns `None` if the file is missing or invalid. The node then generates and
+    /// announces new keys.
     ///
     /// # Errors
     /// When the file is there and cannot be read.

@@ -1,4 +1,6 @@
-//! Creates and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. Creating the VXLAN device fails if another VXLAN device already uses the `--data-path-port`. The names and MTUs of interfaces are in `core/links.rs`.
+//! Creates and removes the interfaces, addresses and routes of the node and its containers, through
+//! rtnetlink. Creating the VXLAN device fails if another VXLAN device already uses the `--data-path-port`.
+//! The names and MTUs of interfaces are in `core/links.rs`.
 
 mod ingress_ipv6;
 mod ipv6_routes;
@@ -38,7 +40,8 @@ use crate::io::sysctl;
 
 /// The pause before subscribing to rtnetlink events again after their stream has ended.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
-/// A placeholder VNI for creating the VXLAN device. An `external` device ignores it, because each packet has its own VNI.
+/// A placeholder VNI for creating the VXLAN device. An `external` device ignores it, because each packet has
+/// its own VNI.
 const NO_VNI: u32 = 0;
 
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +79,8 @@ impl LinkError {
 #[derive(Debug, Clone)]
 pub struct Links {
     handle: Handle,
-    /// Serialises dumps, because a second dump on the same socket gets EBUSY (net/netlink/af_netlink.c, __netlink_dump_start).
+    /// Serialises dumps, because a second dump on the same socket gets EBUSY (net/netlink/af_netlink.c,
+    /// __netlink_dump_start).
     dump_lock: Arc<Mutex<()>>,
 }
 
@@ -104,7 +108,8 @@ impl Links {
         })
     }
 
-    /// Returns a counter that grows whenever a link, address or route changes. Counting stops when the receiver is dropped.
+    /// Returns a counter that grows whenever a link, address or route changes. Counting stops when the
+    /// receiver is dropped.
     ///
     /// # Errors
     /// When the socket cannot be opened.
@@ -115,7 +120,8 @@ impl Links {
             while !changes.is_closed() {
                 match messages.next().await {
                     Some(_) => changes.send_modify(|count| *count += 1),
-                    // The kernel ends the stream when there are too many events at once, so the task subscribes again.
+                    // The kernel ends the stream when there are too many events at once, so the task
+                    // subscribes again.
                     None => {
                         sleep(RESUBSCRIBE_DELAY).await;
                         match subscribe() {
@@ -220,10 +226,12 @@ impl Links {
         Ok(route.and_then(|route| read_hops(&route).first().map(|(interface, _)| *interface)))
     }
 
-    /// Creates the node's own interfaces if they are missing: the VXLAN devices and one veth pair. The veth pair also gets the resolver's address.
+    /// Creates the node's own interfaces if they are missing: the VXLAN devices and one veth pair. The veth
+    /// pair also gets the resolver's address.
     ///
     /// # Errors
-    /// When another VXLAN device has the port, or the kernel refuses a change. Earlier changes are not undone.
+    /// When another VXLAN device has the port, or the kernel refuses a change. Earlier changes are not
+    /// undone.
     pub async fn ensure_node_links(
         &self,
         inside: &Namespace,
@@ -275,8 +283,9 @@ impl Links {
         })
     }
 
-    /// Routes the aliases of containers to the data plane behind the interface `host`. The kernel removes these routes together with the
-    /// address of the bridge, because that is their preferred source. Replacing a route with an equal one causes no event.
+    /// Routes the aliases of containers to the data plane behind the interface `host`. The kernel removes
+    /// these routes together with the address of the bridge, because that is their preferred source.
+    /// Replacing a route with an equal one causes no event.
     ///
     /// # Errors
     /// When the kernel refuses a route.
@@ -298,8 +307,9 @@ impl Links {
     }
 
     async fn ensure_vxlan(&self, snapshot: &Snapshot, port: u16) -> Result<(), LinkError> {
-        // The kernel allows several VXLAN devices on one port if their VNIs differ. Skep refuses to share the port, because its
-        // flow-based device would either steal or lose packets, depending on the order of the devices.
+        // The kernel allows several VXLAN devices on one port if their VNIs differ. Skep refuses to share the
+        // port, because its flow-based device would either steal or lose packets, depending on the order of
+        // the devices.
         let conflicting = snapshot
             .links
             .iter()
@@ -325,11 +335,13 @@ impl Links {
         self.add(name, device.collect_metadata(true).build()).await
     }
 
-    /// Creates an endpoint's veth pair, and returns the index of the host end. The host end is brought up with the gateway's MAC
-    /// address, a route and Skep's interface group. The container end stays down, so that Docker can move it.
+    /// Creates an endpoint's veth pair, and returns the index of the host end. The host end is brought up
+    /// with the gateway's MAC address, a route and Skep's interface group. The container end stays down, so
+    /// that Docker can move it.
     ///
     /// # Errors
-    /// When the kernel refuses a change. A partly configured pair is removed by the next attempt or by [`Links::remove`].
+    /// When the kernel refuses a change. A partly configured pair is removed by the next attempt or by
+    /// [`Links::remove`].
     pub async fn create_endpoint_veth(
         &self,
         host_name: &str,
@@ -365,7 +377,8 @@ impl Links {
     }
 
     async fn find_by_name(&self, name: &str) -> Result<Option<Link>, LinkError> {
-        // This lists all interfaces. A lookup by name would have to distinguish "no such device" from other errors.
+        // This lists all interfaces. A lookup by name would have to distinguish "no such device" from other
+        // errors.
         let messages = self.interfaces().await?;
         Ok(messages.iter().map(read_link).find(|link| link.name == name))
     }

@@ -1,5 +1,5 @@
-//! Creates, enters and removes network namespaces. The namespace of encrypted networks has a bind mount, so it outlives the agent. The
-//! other namespaces that the agent enters belong to containers.
+//! Creates, enters and removes network namespaces. The namespace of encrypted networks has a bind mount, so
+//! it outlives the agent. The other namespaces that the agent enters belong to containers.
 
 use std::fs::{self, File};
 use std::os::fd::{AsRawFd, RawFd};
@@ -39,7 +39,8 @@ impl Namespace {
         })
     }
 
-    /// The file descriptor that identifies the namespace in netlink requests. It is valid until `self` is dropped.
+    /// The file descriptor that identifies the namespace in netlink requests. It is valid until `self` is
+    /// dropped.
     pub fn fd(&self) -> RawFd {
         self.file.as_raw_fd()
     }
@@ -85,7 +86,8 @@ pub fn run_at_path<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Res
         .on_file("enter the network namespace", path)
 }
 
-/// Runs `work` on a thread in a new namespace. The namespace ends when everything that was opened there is closed.
+/// Runs `work` on a thread in a new namespace. The namespace ends when everything that was opened there is
+/// closed.
 ///
 /// # Errors
 /// When the kernel cannot create the namespace.
@@ -111,7 +113,8 @@ fn create(path: &Path) -> io::Result<()> {
     File::create(path)?;
     on_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
-        // The reverse-path filter must be off, because packets come in through either WireGuard device but leave through only one.
+        // The reverse-path filter must be off, because packets come in through either WireGuard device but
+        // leave through only one.
         for scope in ["all", "default"] {
             fs::write(format!("/proc/sys/net/ipv4/conf/{scope}/rp_filter"), "0")?;
         }
@@ -127,7 +130,8 @@ fn create(path: &Path) -> io::Result<()> {
     })
 }
 
-/// Runs `work` on a new thread, so that no runtime thread changes its namespace. The runtime's other tasks keep running meanwhile.
+/// Runs `work` on a new thread, so that no runtime thread changes its namespace. The runtime's other tasks
+/// keep running meanwhile.
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let joined = in_place(|| thread::scope(|scope| scope.spawn(work).join()));
     joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -1,5 +1,5 @@
-//! Runs the `nft` command with a deadline, for the node's firewall and inside containers. The errors "nft did not" and
-//! "nft refused to" come from here. The rules are in `core/firewall.rs` and `core/sandbox.rs`.
+//! Runs the `nft` command with a deadline, for the node's firewall and inside containers. The errors "nft did
+//! not" and "nft refused to" come from here. The rules are in `core/firewall.rs` and `core/sandbox.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -150,7 +150,8 @@ pub(super) async fn run_with_input(
         .await
         .map_err(|_| ToolError::TimedOut(tool, operation, COMMAND_TIMEOUT))?;
     let output = output.map_err(run_error)?;
-    // The exit status is checked first. If nft refuses a script and exits early, its message is more useful than "broken pipe".
+    // The exit status is checked first. If nft refuses a script and exits early, its message is more useful
+    // than "broken pipe".
     if output.status.success() {
         return written.map_err(run_error);
     }

@@ -1,5 +1,5 @@
-//! Listens for nftables events to notice when Skep's rules are removed, for example by `nft flush ruleset` or a firewall restart.
-//! `firewall_watcher.rs` reacts to such a loss.
+//! Listens for nftables events to notice when Skep's rules are removed, for example by `nft flush ruleset` or
+//! a firewall restart. `firewall_watcher.rs` reacts to such a loss.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -32,8 +32,8 @@ impl NftEvents {
         Ok(Self(register_readable(socket)?))
     }
 
-    /// Waits until Skep's rules are removed. Also returns if the kernel dropped unread messages, because one of them may have reported
-    /// a removal.
+    /// Waits until Skep's rules are removed. Also returns if the kernel dropped unread messages, because one
+    /// of them may have reported a removal.
     ///
     /// # Errors
     /// When the socket fails.

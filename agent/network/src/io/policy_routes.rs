@@ -1,11 +1,14 @@
-//! Runs `ip` to change the routing rules for replies to forwarded connections. `core/port_forwarding/rules.rs` has the commands.
+//! Runs `ip` to change the routing rules for replies to forwarded connections.
+//! `core/port_forwarding/rules.rs` has the commands.
 
 use tokio::process::Command;
 
 use crate::io::nft::run_with_input;
 use crate::io::tool_error::ToolError;
 
-/// Runs all `commands`, even if the kernel refuses some. That is normal: a rule may already exist, or a host may be outside this host's network. Other hosts test the result, and do not forward client addresses to a host that cannot route the replies.
+/// Runs all `commands`, even if the kernel refuses some. That is normal: a rule may already exist, or a host
+/// may be outside this host's network. Other hosts test the result, and do not forward client addresses to a
+/// host that cannot route the replies.
 ///
 /// # Errors
 /// When `ip` cannot be run.

@@ -1,4 +1,5 @@
-//! Stores this host's table of forwarded ports. The file is in the directory `network`, which is kept when the node leaves its swarm.
+//! Stores this host's table of forwarded ports. The file is in the directory `network`, which is kept when
+//! the node leaves its swarm.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,14 @@
-//! Sockets that reserve the published ports on this node. The sockets reveal whether another process has bound a published port, and
-//! `reconciler.rs` reports the conflict. The sockets also keep outgoing connections from using these ports as source ports.
-//! Otherwise the replies would go to the service.
+//! Sockets that reserve the published ports on this node. The sockets reveal whether another process has
+//! bound a published port, and `reconciler.rs` reports the conflict. The sockets also keep outgoing
+//! connections from using these ports as source ports. Otherwise the replies would go to the service.
 //!
-//! The sockets do not listen, and no packet reaches them. The uplink's eBPF program takes packets from outside first, and the node's
-//! own connections are redirected before their first packet. If another process calls bind(2) on one of these ports, the data plane
-//! denies the call, even while no agent runs. The agent's sockets may bind because they carry a socket mark.
+//! The sockets do not listen, and no packet reaches them. The uplink's eBPF program takes packets from
+//! outside first, and the node's own connections are redirected before their first packet. If another process
+//! calls bind(2) on one of these ports, the data plane denies the call, even while no agent runs. The agent's
+//! sockets may bind because they carry a socket mark.
 //!
-//! The sockets use at most half of the agent's limit on open files. Any further port is only bound briefly, to test that it is free.
+//! The sockets use at most half of the agent's limit on open files. Any further port is only bound briefly,
+//! to test that it is free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -36,7 +38,8 @@ impl Default for PortGuards {
     }
 }
 
-/// Raises the limit on open files as far as allowed, and returns it. Without systemd, the agent often starts with a limit of 1024.
+/// Raises the limit on open files as far as allowed, and returns it. Without systemd, the agent often starts
+/// with a limit of 1024.
 fn raise_file_limit() -> u64 {
     const DEFAULT_LIMIT: u64 = 1024;
     getrlimit(Resource::RLIMIT_NOFILE).map_or(DEFAULT_LIMIT, |(soft, hard)| {
@@ -45,8 +48,9 @@ fn raise_file_limit() -> u64 {
 }
 
 impl PortGuards {
-    /// Reserves `ports` and releases all others. `own` lists the node's addresses. Returns the error for each port that could not be
-    /// bound, usually because another process uses it. The next call tries these ports again.
+    /// Reserves `ports` and releases all others. `own` lists the node's addresses. Returns the error for each
+    /// port that could not be bound, usually because another process uses it. The next call tries these ports
+    /// again.
     pub fn reserve(&mut self, ports: &BTreeSet<Port>, own: &[IpAddr]) -> BTreeMap<Port, std::io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
@@ -76,8 +80,9 @@ impl PortGuards {
     }
 }
 
-/// Binds the port on all addresses with one socket. Port 53 is instead bound on each address in `own`, because a wildcard address
-/// would clash with the node's DNS on the resolver's address, and often with a stub resolver on the loopback.
+/// Binds the port on all addresses with one socket. Port 53 is instead bound on each address in `own`,
+/// because a wildcard address would clash with the node's DNS on the resolver's address, and often with a
+/// stub resolver on the loopback.
 fn bind_all(port: Port, own: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);
@@ -116,12 +121,14 @@ mod tests {
         }
     }
 
-    /// Moves the test's thread to a new network namespace. Otherwise a socket of any other test, on any address, could block a port.
+    /// Moves the test's thread to a new network namespace. Otherwise a socket of any other test, on any
+    /// address, could block a port.
     fn isolate() {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
     }
 
-    /// Waits until a closed port is free. A program that another test is starting holds a copy of each socket until its `exec`.
+    /// Waits until a closed port is free. A program that another test is starting holds a copy of each socket
+    /// until its `exec`.
     fn until(mut is_free: impl FnMut() -> bool) {
         for _ in 0..300 {
             if is_free() {

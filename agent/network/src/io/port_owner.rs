@@ -4,8 +4,8 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
-/// Returns the name and pid of the process that has bound the port. Returns `None` if the process has exited or is in another pid
-/// namespace. `transport` is `tcp` or `udp`.
+/// Returns the name and pid of the process that has bound the port. Returns `None` if the process has exited
+/// or is in another pid namespace. `transport` is `tcp` or `udp`.
 pub fn find(address: IpAddr, port: u16, transport: &str) -> Option<(String, u32)> {
     let tables = [transport.to_string(), format!("{transport}6")];
     // Unreadable files are skipped, because a kernel without IPv6 has no `tcp6` or `udp6`.

@@ -1,5 +1,5 @@
-//! Proxies IPv6 clients of a container's host ports to the container's IPv4 address, as docker-proxy does in Swarm. The data plane and
-//! the firewall enforce allow lists before a packet gets here.
+//! Proxies IPv6 clients of a container's host ports to the container's IPv4 address, as docker-proxy does in
+//! Swarm. The data plane and the firewall enforce allow lists before a packet gets here.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -18,7 +18,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The limits apply to all ports together. UDP has separate limits, because spoofed datagrams must not evict TCP connections.
+/// The limits apply to all ports together. UDP has separate limits, because spoofed datagrams must not evict
+/// TCP connections.
 const TCP_CONNECTION_LIMITS: Limits = Limits {
     max_total: 16_384,
     max_per_client: 4096,
@@ -178,7 +179,8 @@ async fn proxy_udp(
     }
 }
 
-/// Receives a datagram. No buffer is allocated while waiting, because a container may publish thousands of ports.
+/// Receives a datagram. No buffer is allocated while waiting, because a container may publish thousands of
+/// ports.
 async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     socket.peek_sender().await?;
     let mut datagram = Vec::with_capacity(MAX_DATAGRAM_SIZE);

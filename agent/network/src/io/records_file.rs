@@ -1,9 +1,11 @@
-//! Stores the network driver's records (`core/records.rs`), so that the driver knows its networks and containers after a
-//! restart. There are two copies of `driver.json`, one on disk and one in memory. This module handles a full disk and damaged files.
+//! Stores the network driver's records (`core/records.rs`), so that the driver knows its networks and
+//! containers after a restart. There are two copies of `driver.json`, one on disk and one in memory. This
+//! module handles a full disk and damaged files.
 //!
-//! The file in memory can be written even when the disk is full or broken. So containers can still join and leave networks, and a
-//! restarted agent knows them. A reboot removes both that file and the containers. So the file on disk has only the networks. They
-//! seldom change, and each write of that file is synced, so that a power cut cannot damage it.
+//! The file in memory can be written even when the disk is full or broken. So containers can still join and
+//! leave networks, and a restarted agent knows them. A reboot removes both that file and the containers. So
+//! the file on disk has only the networks. They seldom change, and each write of that file is synced, so that
+//! a power cut cannot damage it.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -42,8 +44,8 @@ impl RecordsFile {
         })
     }
 
-    /// Reads the newest undamaged records, or returns empty records. A damaged file is moved aside. If networks are lost that way, the
-    /// driver later reads them from the Engine.
+    /// Reads the newest undamaged records, or returns empty records. A damaged file is moved aside. If
+    /// networks are lost that way, the driver later reads them from the Engine.
     pub fn load(&mut self) -> DriverRecords {
         let memory = read(&self.memory);
         self.on_disk = read(&self.disk);
@@ -51,8 +53,8 @@ impl RecordsFile {
         memory.or(self.on_disk.clone()).unwrap_or_default()
     }
 
-    /// Writes the records to the file in memory. If the networks have changed, they are synced to disk before this returns. A failed
-    /// write to the disk is repeated later: see [`RecordsFile::is_behind`].
+    /// Writes the records to the file in memory. If the networks have changed, they are synced to disk before
+    /// this returns. A failed write to the disk is repeated later: see [`RecordsFile::is_behind`].
     ///
     /// # Errors
     /// When the file in memory cannot be written. Its old content then stays.
@@ -147,7 +149,8 @@ mod tests {
         damage();
         assert_eq!(file.load(), records(0));
         assert_eq!(checksummed_file::list_damaged(&disk.join("network")).len(), 1);
-        // Only the file on disk is damaged. It must be marked for rewriting, because a reboot would remove the copy in memory.
+        // Only the file on disk is damaged. It must be marked for rewriting, because a reboot would remove
+        // the copy in memory.
         file.save(&records(3)).unwrap();
         damage();
         assert_eq!(file.load(), records(3));

@@ -1,5 +1,5 @@
-//! Finds the upstream name servers for names outside the swarm. They come from Docker's `daemon.json`, `/etc/resolv.conf` or
-//! systemd-resolved. `core/resolv_conf.rs` handles the resolv.conf of containers.
+//! Finds the upstream name servers for names outside the swarm. They come from Docker's `daemon.json`,
+//! `/etc/resolv.conf` or systemd-resolved. `core/resolv_conf.rs` handles the resolv.conf of containers.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,7 +12,8 @@ use crate::core::resolv_conf;
 const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 const DNS_PORT: u16 = 53;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// The address of systemd-resolved's stub. If [`RESOLV_CONF`] lists only this server, Skep reads [`SYSTEMD_PATH`] instead, as Docker does.
+/// The address of systemd-resolved's stub. If [`RESOLV_CONF`] lists only this server, Skep reads
+/// [`SYSTEMD_PATH`] instead, as Docker does.
 const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 

@@ -1,5 +1,6 @@
-//! Opens DNS sockets inside a container and redirects its queries to them. Undoes that when the container leaves the swarm's networks.
-//! The nftables rules are in `core/sandbox.rs`. Also finds the ports on which a container listens only for IPv4.
+//! Opens DNS sockets inside a container and redirects its queries to them. Undoes that when the container
+//! leaves the swarm's networks. The nftables rules are in `core/sandbox.rs`. Also finds the ports on which a
+//! container listens only for IPv4.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -62,7 +63,8 @@ pub async fn redirect(namespace: &Path) -> Result<(), SandboxError> {
 /// Removes the redirection, so that Docker's resolver answers the container again.
 ///
 /// # Errors
-/// When the rules cannot be applied in the namespace. It is not an error if the container has exited meanwhile.
+/// When the rules cannot be applied in the namespace. It is not an error if the container has exited
+/// meanwhile.
 pub async fn remove_redirect(namespace: &Path) -> Result<(), SandboxError> {
     match apply_removal(namespace).await {
         Err(_) if !exists(namespace) => Ok(()),

@@ -1,5 +1,5 @@
-//! Changes kernel settings under `/proc/sys/net`. Skep's interfaces get `rp_filter`, `send_redirects`, `forwarding`, `disable_ipv6`
-//! and `route_localnet`. The node gets `ip_forward` and larger neighbour tables.
+//! Changes kernel settings under `/proc/sys/net`. Skep's interfaces get `rp_filter`, `send_redirects`,
+//! `forwarding`, `disable_ipv6` and `route_localnet`. The node gets `ip_forward` and larger neighbour tables.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -8,8 +8,8 @@ use std::{fs, io};
 use skep_common::{FileContext, FileError};
 
 const IPV6_CONF_DIR: &str = "/proc/sys/net/ipv6/conf";
-/// Skep raises the limits of each neighbour table to at least these values. The kernel begins to evict entries at `gc_thresh2`
-/// (default 512), and refuses new entries at `gc_thresh3` (default 1,024).
+/// Skep raises the limits of each neighbour table to at least these values. The kernel begins to evict
+/// entries at `gc_thresh2` (default 512), and refuses new entries at `gc_thresh3` (default 1,024).
 const NEIGHBOUR_TABLE_LIMITS: [(&str, u64); 2] = [("gc_thresh3", 32_768), ("gc_thresh2", 16_384)];
 
 /// Applies the settings for an interface whose packets come from or go to containers.
@@ -17,8 +17,9 @@ const NEIGHBOUR_TABLE_LIMITS: [(&str, u64); 2] = [("gc_thresh3", 32_768), ("gc_t
 /// # Errors
 /// When a setting cannot be written.
 pub fn configure_container_facing(interface: &str) -> Result<(), FileError> {
-    // Loose reverse-path filtering (2) is needed, because a container on two networks may send through either one. The loose setting
-    // overrides a strict setting (1) in `all`, because the kernel uses the larger of the two values.
+    // Loose reverse-path filtering (2) is needed, because a container on two networks may send through either
+    // one. The loose setting overrides a strict setting (1) in `all`, because the kernel uses the larger of
+    // the two values.
     write_ipv4(interface, "rp_filter", "2")?;
     write_ipv4(interface, "send_redirects", "0")?;
     write_ipv4(interface, "forwarding", "1")
@@ -45,8 +46,8 @@ pub fn set_ipv6(interface: &str, enabled: bool) -> Result<(), FileError> {
     write(path, if enabled { "0" } else { "1" })
 }
 
-/// Sets whether packets from 127.0.0.0/8 may leave by the interface. Redirected loopback connections need this, because their source
-/// address is replaced only after routing.
+/// Sets whether packets from 127.0.0.0/8 may leave by the interface. Redirected loopback connections need
+/// this, because their source address is replaced only after routing.
 ///
 /// # Errors
 /// When the setting cannot be written.
@@ -54,7 +55,8 @@ pub fn route_localnet(interface: &str, allow: bool) -> Result<(), FileError> {
     write_ipv4(interface, "route_localnet", if allow { "1" } else { "0" })
 }
 
-/// Whether the interface has a strict reverse-path filter, which drops a packet if the route to its sender uses another interface.
+/// Whether the interface has a strict reverse-path filter, which drops a packet if the route to its sender
+/// uses another interface.
 ///
 /// # Errors
 /// When the setting cannot be read.
@@ -64,11 +66,13 @@ pub fn has_strict_rp_filter(interface: &str) -> Result<bool, FileError> {
         let value = fs::read_to_string(&path).on_file("read", &path)?;
         Ok(value.trim().to_string())
     };
-    // The kernel uses the larger of the `all` value and the interface's value. 1 means strict, and 2 means loose.
+    // The kernel uses the larger of the `all` value and the interface's value. 1 means strict, and 2 means
+    // loose.
     Ok(read("all")?.max(read(interface)?) == "1")
 }
 
-/// Makes a strict reverse-path filter loose, for an interface whose senders are routed through another interface.
+/// Makes a strict reverse-path filter loose, for an interface whose senders are routed through another
+/// interface.
 ///
 /// # Errors
 /// When the setting cannot be read or written.
@@ -89,8 +93,8 @@ pub fn is_forwarding() -> Result<bool, FileError> {
     Ok(value.trim() == "1")
 }
 
-/// Turns on IP forwarding. Call this only after dockerd has installed its rules. If dockerd finds forwarding already on, it does not
-/// set the FORWARD policy to DROP.
+/// Turns on IP forwarding. Call this only after dockerd has installed its rules. If dockerd finds forwarding
+/// already on, it does not set the FORWARD policy to DROP.
 ///
 /// # Errors
 /// When the setting cannot be written.
@@ -108,7 +112,8 @@ pub fn is_forwarding_ipv6() -> bool {
     has_value(&Path::new(IPV6_CONF_DIR).join("all/forwarding"), "1")
 }
 
-/// Returns the sysctl directories of the interfaces that accept router advertisements only while IPv6 forwarding is off.
+/// Returns the sysctl directories of the interfaces that accept router advertisements only while IPv6
+/// forwarding is off.
 ///
 /// # Errors
 /// When the interfaces cannot be listed.
@@ -124,8 +129,8 @@ pub fn autoconfigured_interfaces() -> Result<Vec<PathBuf>, FileError> {
     Ok(found)
 }
 
-/// Raises `accept_ra` from 1 to 2 for [`autoconfigured_interfaces`]. With 1, a host that forwards ignores router advertisements and
-/// deletes their routes (Documentation/networking/ip-sysctl.rst).
+/// Raises `accept_ra` from 1 to 2 for [`autoconfigured_interfaces`]. With 1, a host that forwards ignores
+/// router advertisements and deletes their routes (Documentation/networking/ip-sysctl.rst).
 ///
 /// # Errors
 /// When a setting cannot be written.
@@ -144,7 +149,8 @@ pub fn enable_ipv6_forwarding() -> Result<(), FileError> {
     write(Path::new(IPV6_CONF_DIR).join("all/forwarding"), "1")
 }
 
-/// Lets the host route IPv6 through a container's interface. The host gets no link-local address there, and so sends nothing itself.
+/// Lets the host route IPv6 through a container's interface. The host gets no link-local address there, and
+/// so sends nothing itself.
 ///
 /// # Errors
 /// When a setting cannot be written.
@@ -160,8 +166,9 @@ pub fn route_ipv6(interface: &str) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Raises the limits of the kernel's neighbour tables (ARP and its IPv6 counterpart), but never lowers them. The host and all its
-/// containers share these tables, so 35 containers that talk to each other fill a table of the default size.
+/// Raises the limits of the kernel's neighbour tables (ARP and its IPv6 counterpart), but never lowers them.
+/// The host and all its containers share these tables, so 35 containers that talk to each other fill a table
+/// of the default size.
 ///
 /// # Errors
 /// When a limit cannot be read or written.
@@ -176,7 +183,8 @@ fn raise_limits(dir: &Path) -> Result<(), FileError> {
         match fs::read_to_string(&path) {
             Ok(limit) if limit.trim().parse().is_ok_and(|limit: u64| limit >= min) => {}
             Ok(_) => write(path, &min.to_string())?,
-            // The file exists only in the host's initial network namespace. The IPv6 file also needs a kernel with IPv6.
+            // The file exists only in the host's initial network namespace. The IPv6 file also needs a kernel
+            // with IPv6.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).on_file("read", &path),
         }

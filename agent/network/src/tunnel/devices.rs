@@ -1,6 +1,8 @@
-//! Creates and removes WireGuard devices. They are kernel devices if the kernel has WireGuard. Otherwise one `skep tunnel` process serves each device. A process that stays unresponsive is replaced.
+//! Creates and removes WireGuard devices. They are kernel devices if the kernel has WireGuard. Otherwise one
+//! `skep tunnel` process serves each device. A process that stays unresponsive is replaced.
 //!
-//! Both kinds of device are in an otherwise empty namespace. Their encrypted packets leave through the node's namespace.
+//! Both kinds of device are in an otherwise empty namespace. Their encrypted packets leave through the node's
+//! namespace.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -20,7 +22,8 @@ use tokio::time::{Instant, sleep};
 use crate::io::links::{LinkError, Links};
 use crate::io::namespace::Namespace;
 
-/// The timeout for creating a device. It covers two waits: until the device's name is free, and until the device first responds.
+/// The timeout for creating a device. It covers two waits: until the device's name is free, and until the
+/// device first responds.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A `skep tunnel` process that does not respond for this long is replaced.
@@ -192,7 +195,8 @@ impl Devices {
     }
 }
 
-/// Waits briefly if `error` says that the old device's name is still taken. Returns `error` otherwise, or after the deadline.
+/// Waits briefly if `error` says that the old device's name is still taken. Returns `error` otherwise, or
+/// after the deadline.
 async fn wait_for_name<E>(error: E, is_taken: impl Fn(&E) -> bool, deadline: Instant) -> Result<(), E> {
     if !is_taken(&error) || Instant::now() > deadline {
         return Err(error);
@@ -231,7 +235,8 @@ async fn start_process(
         .stdout(Stdio::null())
         .process_group(0);
     let mut child = command.spawn().map_err(TunnelError::Start)?;
-    // `command` is dropped because it holds the TUN device open. The device must disappear when the child process exits.
+    // `command` is dropped because it holds the TUN device open. The device must disappear when the child
+    // process exits.
     drop(command);
     tokio::spawn(async move {
         let ended = child.wait().await;
@@ -267,7 +272,8 @@ async fn stop_process(run_dir: &Path, slot: u32) -> Result<(), TunnelError> {
         .map_err(TunnelError::Control)
 }
 
-/// Stops all `skep tunnel` processes when the node leaves its swarm or gets a new namespace. Kernel devices vanish with the namespace.
+/// Stops all `skep tunnel` processes when the node leaves its swarm or gets a new namespace. Kernel devices
+/// vanish with the namespace.
 ///
 /// # Errors
 /// When a process cannot be stopped.

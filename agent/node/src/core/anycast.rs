@@ -1,10 +1,12 @@
-//! Decides whether a router should send clients to this node. `agent/network/src/floating_ip/io/anycast.rs` keeps the routes that a BGP daemon exports.
+//! Decides whether a router should send clients to this node. `agent/network/src/floating_ip/io/anycast.rs`
+//! keeps the routes that a BGP daemon exports.
 
 use skep_model::Assignments;
 
 use crate::core::condition::{Component, Condition};
 
-/// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated`: no other node responds to probes.
+/// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated`: no other node
+/// responds to probes.
 ///
 /// A full disk or a stopped Engine is no reason, because the node still forwards connections to other nodes.
 pub fn reason_to_withdraw(

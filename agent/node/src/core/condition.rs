@@ -1,6 +1,8 @@
-//! Holds the facts that a node has detected about itself, and the list of its problems. Together they form the node's *condition*. [`Condition::hello`] turns the condition into the node status for the managers.
+//! Holds the facts that a node has detected about itself, and the list of its problems. Together they form
+//! the node's *condition*. [`Condition::hello`] turns the condition into the node status for the managers.
 //!
-//! To report a new kind of problem, add a [`Component`] here and call `View::set_problem` where the problem is found.
+//! To report a new kind of problem, add a [`Component`] here and call `View::set_problem` where the problem
+//! is found.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +10,8 @@ use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::finding::Finding;
 use skep_model::{NodeDescription, ProviderReport, TunnelKey};
 
-/// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the problems in this order.
+/// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the
+/// problems in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Component {
     /// The state directory cannot be written.
@@ -44,7 +47,8 @@ impl Component {
         )
     }
 
-    /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. `None`: `daemon/findings.rs` chooses them, because they depend on further facts.
+    /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. `None`:
+    /// `daemon/findings.rs` chooses them, because they depend on further facts.
     fn advice(self) -> Option<(&'static str, &'static str)> {
         match self {
             Component::Metrics => Some((
@@ -60,7 +64,8 @@ impl Component {
     }
 }
 
-/// The facts and problems that the agent has found on this node. The Docker Engine's description is not included.
+/// The facts and problems that the agent has found on this node. The Docker Engine's description is not
+/// included.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Condition {
     /// Invariant: contains no empty lists and no empty texts.
@@ -69,7 +74,8 @@ pub struct Condition {
     pub local_networks: Vec<String>,
     /// See [`NodeDescription::local_address`].
     pub local_address: String,
-    /// Whether packets with another node's source address arrive here, as a [`skep_swarm::model::Dsr`] and as text.
+    /// Whether packets with another node's source address arrive here, as a [`skep_swarm::model::Dsr`] and as
+    /// text.
     pub dsr: (i32, String),
     /// Largest IP packet, in bytes, that containers of other nodes can send here; 0 until the network is up.
     pub mtu: u32,
@@ -108,7 +114,8 @@ impl Condition {
         self.problems().filter_map(finding)
     }
 
-    /// Builds the node status. `fixed` holds the fields that never change in a membership. Without `engine`, the status has no description at all, and the managers keep the one they have.
+    /// Builds the node status. `fixed` holds the fields that never change in a membership. Without `engine`,
+    /// the status has no description at all, and the managers keep the one they have.
     pub fn node_status(&self, fixed: &NodeStatus, engine: Option<NodeDescription>) -> NodeStatus {
         let mut seen = BTreeSet::new();
         let texts = self.problems().map(|(_, text)| text);

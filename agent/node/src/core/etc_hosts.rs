@@ -1,4 +1,6 @@
-//! Builds `/etc/hosts` for tasks with a port in the routing mesh. Docker would list the task's host name with its address on the ingress network, because it treats Skep's ingress network as an ordinary one. Other tasks cannot reach that address, so Swarm omits it.
+//! Builds `/etc/hosts` for tasks with a port in the routing mesh. Docker would list the task's host name with
+//! its address on the ingress network, because it treats Skep's ingress network as an ordinary one. Other
+//! tasks cannot reach that address, so Swarm omits it.
 
 use std::net::IpAddr;
 
@@ -13,7 +15,8 @@ ff02::1\tip6-allnodes
 ff02::2\tip6-allrouters
 ";
 
-/// The addresses of the task's host name. `None` if Docker's own file is right: the task is not on the ingress network, or only there.
+/// The addresses of the task's host name. `None` if Docker's own file is right: the task is not on the
+/// ingress network, or only there.
 pub fn own_addresses(task: &TaskAssignment, items: &Assignments) -> Option<Vec<IpAddr>> {
     let is_ingress = |id: &String| items.networks.get(id).is_some_and(|network| network.ingress);
     let others = task

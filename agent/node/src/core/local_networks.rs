@@ -1,5 +1,5 @@
-//! Selects a limited number of this node's local networks to report to the managers, so that new overlay networks avoid those subnets.
-//! `io/local_networks.rs` reads the networks from the kernel.
+//! Selects a limited number of this node's local networks to report to the managers, so that new overlay
+//! networks avoid those subnets. `io/local_networks.rs` reads the networks from the kernel.
 
 use ipnet::{IpNet, Ipv4Net};
 use skep_model::Assignments;

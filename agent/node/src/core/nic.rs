@@ -1,4 +1,6 @@
-//! Chooses a new address when this node loses its address, for example through DHCP. The new address must be on the same NIC, so that private traffic never leaves through a public NIC or a VPN. `daemon/address_change.rs` makes the change.
+//! Chooses a new address when this node loses its address, for example through DHCP. The new address must be
+//! on the same NIC, so that private traffic never leaves through a public NIC or a VPN.
+//! `daemon/address_change.rs` makes the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -39,7 +41,8 @@ impl Nic {
         }
     }
 
-    /// Neither the name nor the hardware address alone identifies a NIC: NICs get renamed, and a VLAN has its parent's hardware address.
+    /// Neither the name nor the hardware address alone identifies a NIC: NICs get renamed, and a VLAN has its
+    /// parent's hardware address.
     pub fn is_same(&self, other: &Nic) -> bool {
         (&self.name, &self.mac) == (&other.name, &other.mac)
     }
@@ -70,7 +73,9 @@ pub fn detect_change(address: IpAddr, known: &NicsByAddress, snapshot: &Snapshot
     }
 }
 
-/// Returns the NICs to remember for this node's addresses, and whether an address is gone and has a replacement. For `settled` addresses, the NIC's list of other addresses is not updated: an address that was added later may be the replacement, because some hosts have both for a while.
+/// Returns the NICs to remember for this node's addresses, and whether an address is gone and has a
+/// replacement. For `settled` addresses, the NIC's list of other addresses is not updated: an address that
+/// was added later may be the replacement, because some hosts have both for a while.
 pub fn update_nics(
     own: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,

@@ -1,9 +1,11 @@
-//! Chooses the next step for each task: create, start, stop or remove its container. Decides when a task counts as running (health
-//! check, open port). Delays the stop signal, so that other nodes can stop using the task and its connections can end (`skep.drain`).
-//! Also derives the task's state and error, such as "non-zero exit".
+//! Chooses the next step for each task: create, start, stop or remove its container. Decides when a task
+//! counts as running (health check, open port). Delays the stop signal, so that other nodes can stop using
+//! the task and its connections can end (`skep.drain`). Also derives the task's state and error, such as
+//! "non-zero exit".
 //!
-//! The planner is level-triggered: every call looks at everything, so missed events and unfinished plans do not matter. A task has at
-//! most one action in flight. Reporting a status costs nothing, so the planner does that first.
+//! The planner is level-triggered: every call looks at everything, so missed events and unfinished plans do
+//! not matter. A task has at most one action in flight. Reporting a status costs nothing, so the planner does
+//! that first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +31,8 @@ pub struct Observed {
     pub containers: BTreeMap<String, Container>,
     /// The last status that this node reported for each task.
     pub statuses: BTreeMap<String, TaskStatus>,
-    /// When each task was first withdrawn: its desired state rose above RUNNING, or its assignment disappeared.
+    /// When each task was first withdrawn: its desired state rose above RUNNING, or its assignment
+    /// disappeared.
     pub withdrawn: BTreeMap<String, Millis>,
     /// Withdrawn tasks that have no connection left, or whose drain time is over.
     pub drained: BTreeSet<String>,
@@ -135,8 +138,9 @@ impl Observed {
         self.retry_at.retain(|id, _| known(id));
     }
 
-    /// Records that a container ended. Returns false if the container must be inspected instead. That applies to a task with a host
-    /// port: it holds the port until the Engine has taken the container's network down, and its replacement may need the port.
+    /// Records that a container ended. Returns false if the container must be inspected instead. That applies
+    /// to a task with a host port: it holds the port until the Engine has taken the container's network down,
+    /// and its replacement may need the port.
     pub fn record_exit(&mut self, container_id: &str, code: i64, desired: &DesiredState) -> bool {
         let Some(container) = self.containers.get_mut(container_id) else {
             return false;
@@ -337,8 +341,8 @@ fn container_status(container: &Container) -> ContainerStatus {
     }
 }
 
-/// Moves a task towards RUNNING, or towards READY if that is its desired state. A task that ended stays ended: its replacement is
-/// another task.
+/// Moves a task towards RUNNING, or towards READY if that is its desired state. A task that ended stays
+/// ended: its replacement is another task.
 fn plan_start(reporter: &mut StatusReporter, container: Option<&Container>, observed: &Observed) {
     let task_id = reporter.task.id.clone();
     let desired_state = reporter.task.desired_state;
@@ -399,8 +403,9 @@ fn plan_start(reporter: &mut StatusReporter, container: Option<&Container>, obse
     }
 }
 
-/// A task with a running container becomes RUNNING when its health check succeeds. Without a check, it becomes RUNNING when it listens,
-/// if that is required, or else at once. An unhealthy task is taken out of the tables and stopped.
+/// A task with a running container becomes RUNNING when its health check succeeds. Without a check, it
+/// becomes RUNNING when it listens, if that is required, or else at once. An unhealthy task is taken out of
+/// the tables and stopped.
 fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, observed: &Observed) {
     let task_id = reporter.task.id.clone();
     let running = reporter.reached(TaskState::Running);
@@ -454,8 +459,9 @@ fn is_gateway(task: &TaskAssignment) -> bool {
     task.spec.container.image == gateway::IMAGE
 }
 
-/// Moves a task towards SHUTDOWN; with REMOVE, its container is removed, too. The stop signal waits until no node sends the task new
-/// flows, and then until its connections have ended or the service's drain time is over.
+/// Moves a task towards SHUTDOWN; with REMOVE, its container is removed, too. The stop signal waits until no
+/// node sends the task new flows, and then until its connections have ended or the service's drain time is
+/// over.
 fn plan_shutdown(
     reporter: &mut StatusReporter,
     container: Option<&Container>,

@@ -1,4 +1,6 @@
-//! Decides which task states a node reports to the managers. A report is due when the state has advanced, or when there is a new detail, such as a start error or a failed health check. `core/plan.rs` derives the states.
+//! Decides which task states a node reports to the managers. A report is due when the state has advanced, or
+//! when there is a new detail, such as a start error or a failed health check. `core/plan.rs` derives the
+//! states.
 
 use std::collections::BTreeMap;
 

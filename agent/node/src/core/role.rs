@@ -1,5 +1,6 @@
-//! Decides when to renew a node's certificate, and whether to accept the new one. Also decides the sequence of steps after
-//! `docker node promote` and `demote`. `member/role.rs` carries out the steps and reports their errors.
+//! Decides when to renew a node's certificate, and whether to accept the new one. Also decides the sequence
+//! of steps after `docker node promote` and `demote`. `member/role.rs` carries out the steps and reports
+//! their errors.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ pub struct RoleState {
     pub raft_id: Option<u64>,
     /// The running manager is a Raft member, and its peers have its current address.
     pub is_raft_member: bool,
-    /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started again.
+    /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started
+    /// again.
     pub stored_raft_id: Option<u64>,
     /// Starting the manager has just failed, so another step may have to come first.
     pub has_start_failed: bool,
@@ -41,11 +43,15 @@ pub enum Step {
     Idle,
 }
 
-/// Returns the next step towards the role that the managers assigned. `assigned` is `None` until they have sent one.
+/// Returns the next step towards the role that the managers assigned. `assigned` is `None` until they have
+/// sent one.
 ///
-/// A promoted node gets the certificate first, then starts the manager, then becomes a Raft member. A demoted node learns of its demotion after it has been removed from Raft. It then gets a worker's certificate, and stops the manager.
+/// A promoted node gets the certificate first, then starts the manager, then becomes a Raft member. A demoted
+/// node learns of its demotion after it has been removed from Raft. It then gets a worker's certificate, and
+/// stops the manager.
 ///
-/// A node that was a manager before its restart starts that manager first, because the others may be waiting for its vote.
+/// A node that was a manager before its restart starts that manager first, because the others may be waiting
+/// for its vote.
 pub fn next_step(own: &RoleState, assigned: Option<&SwarmAssignment>) -> Step {
     if own.needs_restart {
         return Step::Restart;
@@ -70,14 +76,15 @@ pub fn next_step(own: &RoleState, assigned: Option<&SwarmAssignment>) -> Step {
     }
 }
 
-/// How long a certificate is used before it is renewed: 50 to 80 % of its lifetime, chosen by `jitter` (0 to 1).
+/// How long a certificate is used before it is renewed: 50 to 80 % of its lifetime, chosen by `jitter` (0 to
+/// 1).
 pub fn renewal_delay(names: &CertClaims, jitter: f64) -> Duration {
     let life = u64::try_from(names.not_after.saturating_sub(names.issued)).unwrap_or(0);
     Duration::from_secs(life).mul_f64(0.5 + 0.3 * jitter.clamp(0.0, 1.0))
 }
 
-/// Whether `new` may replace `old`. A valid certificate is never replaced by one that has expired by this node's clock (`now`, Unix
-/// seconds).
+/// Whether `new` may replace `old`. A valid certificate is never replaced by one that has expired by this
+/// node's clock (`now`, Unix seconds).
 pub fn may_replace(old: &CertClaims, new: &CertClaims, now: i64) -> bool {
     new.not_after > now || old.not_after <= now
 }

@@ -1,5 +1,5 @@
-//! Decides when to delete a task's files (secrets, configs, resolv.conf): once the task's container has ended or will never start.
-//! `core/plan.rs` decides when to remove the container itself.
+//! Decides when to delete a task's files (secrets, configs, resolv.conf): once the task's container has ended
+//! or will never start. `core/plan.rs` decides when to remove the container itself.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use skep_model::desired::DesiredState;
 
 use super::plan::Observed;
 
-/// Returns the tasks in `with_files` whose container has ended or will never start. Until the managers have sent a complete set, an unknown task may belong to an earlier session, and is not returned.
+/// Returns the tasks in `with_files` whose container has ended or will never start. Until the managers have
+/// sent a complete set, an unknown task may belong to an earlier session, and is not returned.
 pub fn stale_tasks(
     with_files: &BTreeSet<String>,
     desired: &DesiredState,
@@ -45,7 +46,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns whether a task's files are stale. `known` has the task's desired and observed state, and `phase` is its container's phase.
+    /// Returns whether a task's files are stale. `known` has the task's desired and observed state, and
+    /// `phase` is its container's phase.
     fn is_stale(known: Option<(TaskState, TaskState)>, phase: Option<Phase>, complete: bool) -> bool {
         let mut items = Assignments::default();
         if let Some((desired_state, observed_state)) = known {

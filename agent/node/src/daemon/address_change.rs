@@ -1,6 +1,6 @@
-//! Switches this node to a new address after a change, for example by DHCP. This also works if the agent was off during the change.
-//! Sets how long the old address must be gone before the switch. `core/nic.rs` chooses the new address. A manager also tells the
-//! other managers its new address.
+//! Switches this node to a new address after a change, for example by DHCP. This also works if the agent was
+//! off during the change. Sets how long the old address must be gone before the switch. `core/nic.rs` chooses
+//! the new address. A manager also tells the other managers its new address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,12 +13,14 @@ use skep_network::io::links::Links;
 use super::interfaces::{addresses, record_interfaces};
 use super::{Daemon, State, restart};
 
-/// Debounces netlink notifications, which come in bursts. An address must also be gone this long before the switch.
+/// Debounces netlink notifications, which come in bursts. An address must also be gone this long before the
+/// switch.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// Fallback in case a notification is missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Records which interfaces have this node's addresses, and restarts the membership when an address changes. Runs for the agent's lifetime.
+/// Records which interfaces have this node's addresses, and restarts the membership when an address changes.
+/// Runs for the agent's lifetime.
 pub async fn watch(daemon: Arc<Daemon>) {
     let mut links = match Links::watch() {
         Ok(links) => links,
@@ -47,7 +49,8 @@ pub async fn watch(daemon: Arc<Daemon>) {
 }
 
 impl Daemon {
-    /// Returns `true` if an address is gone and its interface has another. `seen` holds the addresses whose interfaces were already checked in this run.
+    /// Returns `true` if an address is gone and its interface has another. `seen` holds the addresses whose
+    /// interfaces were already checked in this run.
     async fn check_interfaces(&self, seen: &mut BTreeSet<IpAddr>) -> bool {
         let view = match &*self.state.borrow() {
             State::Member(view) => view.clone(),

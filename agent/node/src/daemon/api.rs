@@ -1,4 +1,5 @@
-//! Reports this node's swarm state for `docker info`, and passes the Docker API's other requests to the files in `daemon/`.
+//! Reports this node's swarm state for `docker info`, and passes the Docker API's other requests to the files
+//! in `daemon/`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Gets a container's address from the managers for `docker run --network` with an attachable overlay. Fails if the address or this
-//! node's network is not ready in time. `member/attachments.rs` releases the address.
+//! Gets a container's address from the managers for `docker run --network` with an attachable overlay. Fails
+//! if the address or this node's network is not ready in time. `member/attachments.rs` releases the address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,7 +66,8 @@ pub async fn attach(
     }
 }
 
-/// Waits until the reservation is in this node's assignments, then creates the local network if it is missing.
+/// Waits until the reservation is in this node's assignments, then creates the local network if it is
+/// missing.
 async fn prepare_network(view: &View, id: &str) -> Result<(Addresses, NetworkAssignment, String), ApiError> {
     let known = view.wait_for(&view.desired, |desired| {
         desired.items.attachments.contains_key(id)
@@ -108,7 +109,8 @@ async fn prepare_network(view: &View, id: &str) -> Result<(Addresses, NetworkAss
     Ok((addresses(&attachment.network.addresses), item.clone(), engine_id))
 }
 
-/// Waits for the network, which is still starting right after an init or a join. Returns an error at once if its start has failed.
+/// Waits for the network, which is still starting right after an init or a join. Returns an error at once if
+/// its start has failed.
 async fn wait_for_network(view: &View) -> Result<Arc<Network>, ApiError> {
     let has_failed = |condition: &Condition| condition.problem(Component::NetworkStart).is_some();
     let up = async {
@@ -142,7 +144,8 @@ pub async fn detach(view: &View, id: &str) -> Result<(), ApiError> {
     update(view, id, None).await
 }
 
-/// Removes the reservation if `container_id` is `None`. Returns once this node's assignments reflect the change, because the client's next request reads the container's attachments from them.
+/// Removes the reservation if `container_id` is `None`. Returns once this node's assignments reflect the
+/// change, because the client's next request reads the container's attachments from them.
 async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(), ApiError> {
     let request = UpdateAttachment {
         id: id.to_string(),

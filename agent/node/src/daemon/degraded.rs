@@ -1,7 +1,9 @@
-//! Handles a node with missing or damaged files, and a node that crashed during init, join or leave. Decides which requests the node
-//! refuses, and when leaving needs `--force`. `control/manager/src/run/integrity.rs` checks the files.
+//! Handles a node with missing or damaged files, and a node that crashed during init, join or leave. Decides
+//! which requests the node refuses, and when leaving needs `--force`. `control/manager/src/run/integrity.rs`
+//! checks the files.
 //!
-//! Nothing is removed until a user asks for it. Containers, DNS and published ports keep following the assignments stored on disk.
+//! Nothing is removed until a user asks for it. Containers, DNS and published ports keep following the
+//! assignments stored on disk.
 
 use std::path::Path;
 
@@ -17,7 +19,8 @@ use super::{Daemon, State};
 use crate::io::assignment_cache::AssignmentCache;
 use crate::member::{Member, StartParams};
 
-/// Starts a degraded membership from the files that are left. Without its certificate, the node contacts no manager.
+/// Starts a degraded membership from the files that are left. Without its certificate, the node contacts no
+/// manager.
 pub(super) fn start_degraded(daemon: &Daemon, failure: &RunError, slot: &mut Option<Member>) {
     let mut text = chain(failure);
     if !matches!(failure, RunError::Missing { .. } | RunError::Unfinished { .. }) {
@@ -72,7 +75,8 @@ fn placeholder_identity(desired: &DesiredState, cluster_id: &str) -> Identity {
 }
 
 impl Daemon {
-    /// An interrupted init or join may be repeated. Any other damage must be repaired first, or the node must leave.
+    /// An interrupted init or join may be repeated. Any other damage must be repaired first, or the node must
+    /// leave.
     pub(super) fn refuse_if_broken(&self) -> Result<(), ApiError> {
         match &*self.state.borrow() {
             State::Broken(text, Some(_)) => Err(error(503, text)),
@@ -80,7 +84,8 @@ impl Daemon {
         }
     }
 
-    /// Leaving discards the remaining state, so it requires `--force`. The leftovers of an interrupted init, join or leave do not.
+    /// Leaving discards the remaining state, so it requires `--force`. The leftovers of an interrupted init,
+    /// join or leave do not.
     pub(super) fn refuse_if_not_forced(&self, force: bool) -> Result<(), ApiError> {
         let is_left_over = matches!(state_dir::unfinished_step(&self.common.state_dir), Ok(Some(_)));
         match &*self.state.borrow() {

@@ -1,5 +1,6 @@
-//! Connects to a port inside a task's container, for `skep forward`. The connection uses the container's loopback interface. It
-//! therefore needs no swarm network, and also reaches programs that listen only on loopback.
+//! Connects to a port inside a task's container, for `skep forward`. The connection uses the container's
+//! loopback interface. It therefore needs no swarm network, and also reaches programs that listen only on
+//! loopback.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};

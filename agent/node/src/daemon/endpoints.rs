@@ -1,6 +1,8 @@
-//! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including errors and damaged files.
-//! Also starts `skep net rekey`, and receives the host's shutdown notice. The names of the rows and columns are in `agent/cli/src/commands/tables.rs`.
-//! `agent/network/src/floating_ip/core/status.rs` has the data for `skep ingress ls`, and `findings.rs` lists this node's problems.
+//! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including
+//! errors and damaged files. Also starts `skep net rekey`, and receives the host's shutdown notice. The names
+//! of the rows and columns are in `agent/cli/src/commands/tables.rs`.
+//! `agent/network/src/floating_ip/core/status.rs` has the data for `skep ingress ls`, and `findings.rs` lists
+//! this node's problems.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +86,8 @@ pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
     })
 }
 
-/// Shortly after a start, waits until this node's manager knows the leader and which peers respond. Otherwise a restart would look like a failure.
+/// Shortly after a start, waits until this node's manager knows the leader and which peers respond. Otherwise
+/// a restart would look like a failure.
 async fn wait_for_settled_manager(daemon: &Daemon) {
     let settled = async {
         daemon.wait_for_manager().await;
@@ -141,7 +144,8 @@ async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
     controller::create_link(&state, &ui_status, (&view.address, name.as_deref()), request, now)
 }
 
-/// Rotates the WireGuard keys, and responds with whether this request started a rotation. Fails if the node has no encrypted network.
+/// Rotates the WireGuard keys, and responds with whether this request started a rotation. Fails if the node
+/// has no encrypted network.
 async fn rekey(daemon: &Daemon) -> Result<Value, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
     if !network.tunnel().borrow().up {
@@ -185,7 +189,8 @@ fn tunnel(daemon: &Daemon) -> Tunnel {
     }
 }
 
-/// Adds the health issues of this node's backup and disks. A manager also adds those of the swarm, and returns the swarm's overview.
+/// Adds the health issues of this node's backup and disks. A manager also adds those of the swarm, and
+/// returns the swarm's overview.
 async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
     found.extend(backup::check().await);
     let view = daemon.view()?;

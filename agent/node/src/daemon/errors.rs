@@ -1,5 +1,6 @@
-//! The status codes and texts of `docker swarm` errors, such as "This node is not part of a swarm", "already part of a swarm" and
-//! "Timeout was reached before node joined". Also maps the managers' refusals ("rpc error") to status codes.
+//! The status codes and texts of `docker swarm` errors, such as "This node is not part of a swarm", "already
+//! part of a swarm" and "Timeout was reached before node joined". Also maps the managers' refusals ("rpc
+//! error") to status codes.
 
 use skep_api::ApiError;
 use skep_manager::{ClientError, ControlError};

@@ -1,5 +1,6 @@
-//! `docker swarm init --force-new-cluster`: lets a manager continue alone after it lost the other managers. Refuses if the swarm still
-//! works. `agent/host/src/core/own_addresses.rs` chooses the node's addresses, and `control/manager/src/run/force_new_cluster.rs` changes the stored swarm.
+//! `docker swarm init --force-new-cluster`: lets a manager continue alone after it lost the other managers.
+//! Refuses if the swarm still works. `agent/host/src/core/own_addresses.rs` chooses the node's addresses, and
+//! `control/manager/src/run/force_new_cluster.rs` changes the stored swarm.
 
 use skep_api::{ApiError, InitRequest};
 use skep_common::blocking::in_place;
@@ -86,7 +87,8 @@ impl Daemon {
         let (facts, identity) = stored.ok_or_else(not_in_a_swarm)?;
         let roster = authorization::roster(&running.manager.state().borrow());
         let mut start = restart::start_params(facts, identity, Some(running), lock, desired);
-        // The cached assignments may come from a swarm that continued without this manager. The node would then distrust its own manager.
+        // The cached assignments may come from a swarm that continued without this manager. The node would
+        // then distrust its own manager.
         start.managers.roster = roster;
         // If the assignment cache was lost, it does not have the address.
         start.data_path_address = own.data_path.to_string();

@@ -1,4 +1,5 @@
-//! Records which network interfaces have this node's addresses. When an interface's address changes, stores the new address. `address_change.rs` watches for such a change, and `core/nic.rs` chooses the new address.
+//! Records which network interfaces have this node's addresses. When an interface's address changes, stores
+//! the new address. `address_change.rs` watches for such a change, and `core/nic.rs` chooses the new address.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +17,8 @@ use crate::io::interface_record::InterfaceFile;
 use crate::io::nat;
 use crate::state::Common;
 
-/// Updates the stored addresses to those that the node has now. An address without a known successor is left unchanged.
+/// Updates the stored addresses to those that the node has now. An address without a known successor is left
+/// unchanged.
 pub async fn update_addresses(common: &Common, facts: &mut MemberInfo, desired: &mut DesiredState) {
     let snapshot = match common.driver.links().snapshot().await {
         Ok(snapshot) => snapshot,

@@ -1,5 +1,6 @@
-//! Implements `docker swarm init` and `join`. Sets how long `join` waits before it continues in the background. Chooses the node's
-//! addresses if the options omit them. `agent/host/src/core/address.rs` validates the addresses.
+//! Implements `docker swarm init` and `join`. Sets how long `join` waits before it continues in the
+//! background. Chooses the node's addresses if the options omit them. `agent/host/src/core/address.rs`
+//! validates the addresses.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -24,7 +25,8 @@ use crate::io::{local_networks, nat};
 use crate::member::StartParams;
 use crate::state::Common;
 
-/// After this time, Docker responds and continues in the background (moby daemon/cluster: swarmConnectTimeout).
+/// After this time, Docker responds and continues in the background (moby daemon/cluster:
+/// swarmConnectTimeout).
 const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where this node listens and how others reach it.
@@ -152,7 +154,8 @@ impl Daemon {
         if self.common.has_data_plane {
             check_firewall_support().await?;
         }
-        // Local networks of a swarm that was not left cleanly would conflict with network names in the new one.
+        // Local networks of a swarm that was not left cleanly would conflict with network names in the new
+        // one.
         let has_local_networks = !self.common.driver.local_networks().borrow().is_empty();
         if has_local_networks
             && let Err(failure) = remove_local_networks(&self.common.engine, &self.common.driver).await
@@ -324,7 +327,8 @@ async fn joining_addresses(request: &JoinRequest) -> Result<Addresses, ApiError>
     )
 }
 
-/// Describes this node with the Engine's info. If the Engine is down, uses only the host's data, and the session sends the rest later.
+/// Describes this node with the Engine's info. If the Engine is down, uses only the host's data, and the
+/// session sends the rest later.
 pub(super) async fn describe(common: &Common) -> NodeDescription {
     // The first subnets are chosen before there is a session.
     let local_networks = local_networks::read().await.unwrap_or_else(|failure| {

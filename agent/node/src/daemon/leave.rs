@@ -1,5 +1,6 @@
-//! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and deletes the node's files.
-//! `leave_notification.rs` tells the managers. `agent/network/src/remove.rs` removes firewall rules, interfaces and networks.
+//! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and
+//! deletes the node's files. `leave_notification.rs` tells the managers. `agent/network/src/remove.rs`
+//! removes firewall rules, interfaces and networks.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::state::View;
 
 /// Upper bound for other nodes to take over this node's floating IPs.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Max attempts to remove the containers. The Engine refuses to remove a container whose removal is already in progress.
+/// Max attempts to remove the containers. The Engine refuses to remove a container whose removal is already
+/// in progress.
 const MAX_REMOVE_ATTEMPTS: usize = 10;
 const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// The network driver's directory. It is kept, because the driver keeps running.
@@ -92,7 +94,8 @@ impl Daemon {
         errors.iter().map(|e| chain(e)).collect()
     }
 
-    /// Deletes the stored state, as the last step. If containers of the swarm may still run here, the leave is incomplete. The node then reports that, even after a restart, until the leave is repeated.
+    /// Deletes the stored state, as the last step. If containers of the swarm may still run here, the leave
+    /// is incomplete. The node then reports that, even after a restart, until the leave is repeated.
     fn finish_leave(&self, mut errors: Vec<String>, removed: Result<(), String>) -> Result<(), ApiError> {
         errors.extend(in_place(|| wipe(&self.common.state_dir, removed.is_ok())));
         for failure in errors {
@@ -145,7 +148,9 @@ fn manager_leave_warning(view: &View) -> Option<String> {
     Some(text)
 }
 
-/// Kills and removes the containers of all tasks, as Swarm does when a node leaves (moby daemon/cluster/swarm.go, `Leave`). There is no grace period: drain the node first to stop its tasks gracefully. `label_filter` selects the containers.
+/// Kills and removes the containers of all tasks, as Swarm does when a node leaves (moby
+/// daemon/cluster/swarm.go, `Leave`). There is no grace period: drain the node first to stop its tasks
+/// gracefully. `label_filter` selects the containers.
 ///
 /// # Errors
 /// Some containers may be left. The text says why.
@@ -178,7 +183,8 @@ pub(super) async fn remove_containers(engine: &Engine, label_filter: &str) -> Re
     }
 }
 
-/// Deletes everything in the state directory except the driver's directory. Deletes the leave marker last, and only if `has_left`.
+/// Deletes everything in the state directory except the driver's directory. Deletes the leave marker last,
+/// and only if `has_left`.
 pub(super) fn wipe(state_dir: &Path, has_left: bool) -> Vec<String> {
     let entries = match std::fs::read_dir(state_dir) {
         Ok(entries) => entries,

@@ -1,7 +1,9 @@
-//! Notifies the managers that this node is leaving. Sets how long a worker or a manager waits for a response, and tells the user what to run if the managers could not be reached. The other steps of `docker swarm leave` are in `leave.rs`.
+//! Notifies the managers that this node is leaving. Sets how long a worker or a manager waits for a response,
+//! and tells the user what to run if the managers could not be reached. The other steps of
+//! `docker swarm leave` are in `leave.rs`.
 //!
-//! A manager that leaves without telling the others still counts in the quorum. A leaving manager therefore keeps running Raft until a
-//! leader has removed it.
+//! A manager that leaves without telling the others still counts in the quorum. A leaving manager therefore
+//! keeps running Raft until a leader has removed it.
 
 use std::time::Duration;
 
@@ -56,7 +58,8 @@ fn is_one_of_several_managers(view: &View) -> bool {
     is_manager && view.managers.borrow().addresses.len() > 1
 }
 
-/// Retries until a leader has removed this manager. Also retries after a refusal, because a manager that the quorum needs may be restarting.
+/// Retries until a leader has removed this manager. Also retries after a refusal, because a manager that the
+/// quorum needs may be restarting.
 async fn retry_leave<F>(leave: impl Fn(Duration) -> F, progress: impl Fn(String)) -> Result<(), ClientError>
 where
     F: Future<Output = Result<(), ClientError>>,
@@ -114,7 +117,8 @@ mod tests {
         })
     }
 
-    /// Returns the result, the number of requests, and the progress reports. The leader rejects the first `refusals` requests.
+    /// Returns the result, the number of requests, and the progress reports. The leader rejects the first
+    /// `refusals` requests.
     async fn leave(code: Code, refusals: usize) -> (Result<(), ClientError>, usize, Vec<String>) {
         let asked = Cell::new(0);
         let said = RefCell::new(Vec::new());

@@ -1,4 +1,6 @@
-//! Serves `GET /skep/progress`, which reports how far the nodes have applied the swarm's state. A change reaches the managers first, and each node's published ports, DNS and firewall a moment later. Tests poll this endpoint to wait for that.
+//! Serves `GET /skep/progress`, which reports how far the nodes have applied the swarm's state. A change
+//! reaches the managers first, and each node's published ports, DNS and firewall a moment later. Tests poll
+//! this endpoint to wait for that.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +10,9 @@ use skep_model::NodeState;
 
 use crate::state::View;
 
-/// Every member responds with its `node_id`. The leader adds `index`, a Raft index that includes all changes committed before the request. It also adds `applied`, which maps the id of each ready node to the index that the node's network has applied.
+/// Every member responds with its `node_id`. The leader adds `index`, a Raft index that includes all changes
+/// committed before the request. It also adds `applied`, which maps the id of each ready node to the index
+/// that the node's network has applied.
 pub async fn report(view: &View) -> Value {
     let leader = view
         .manager()

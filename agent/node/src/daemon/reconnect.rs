@@ -1,5 +1,6 @@
-//! `skep swarm reconnect`: tells this node a manager's current address. If this host no longer has the node's stored address,
-//! `agent/host/src/core/own_addresses.rs` chooses a new one. `member/manager_discovery.rs` looks for managers automatically.
+//! `skep swarm reconnect`: tells this node a manager's current address. If this host no longer has the node's
+//! stored address, `agent/host/src/core/own_addresses.rs` chooses a new one. `member/manager_discovery.rs`
+//! looks for managers automatically.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -23,7 +24,8 @@ use crate::io::interface_record::InterfaceFile;
 use crate::io::nat;
 use crate::state::View;
 
-/// How long the manager may take to respond. It may be this node's own manager, which is starting at its new address.
+/// How long the manager may take to respond. It may be this node's own manager, which is starting at its new
+/// address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -133,7 +135,8 @@ pub(super) fn update_cached_address(
     Ok(desired)
 }
 
-/// Waits for a handshake with the manager. The node keeps the address even if nothing responds there yet, because the manager may be about to be restored.
+/// Waits for a handshake with the manager. The node keeps the address even if nothing responds there yet,
+/// because the manager may be about to be restored.
 async fn wait_for_handshake(view: &View, address: String) -> Result<String, ApiError> {
     let end = Instant::now() + CONNECT_TIMEOUT;
     loop {

@@ -1,5 +1,6 @@
-//! Resumes the swarm membership after the agent restarts, and chooses the node's initial address and the first managers to contact.
-//! Also handles `docker swarm unlock` ("swarm is not locked", "invalid key provided"). `degraded.rs` handles missing files.
+//! Resumes the swarm membership after the agent restarts, and chooses the node's initial address and the
+//! first managers to contact. Also handles `docker swarm unlock` ("swarm is not locked", "invalid key
+//! provided"). `degraded.rs` handles missing files.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +16,9 @@ use super::{Daemon, MANAGER_START_TIMEOUT, State, degraded, interfaces};
 use crate::io::assignment_cache::AssignmentCache;
 use crate::member::{Member, StartParams};
 
-/// Resumes the stored membership. The node acts on its cached assignments at once. Its manager, if it has one, starts concurrently and is retried forever. A locked manager waits for its key. If the stored state is damaged, the agent still runs and reports the problem, because the node's tasks need it.
+/// Resumes the stored membership. The node acts on its cached assignments at once. Its manager, if it has
+/// one, starts concurrently and is retried forever. A locked manager waits for its key. If the stored state
+/// is damaged, the agent still runs and reports the problem, because the node's tasks need it.
 pub async fn resume(daemon: &Arc<Daemon>) {
     let mut slot = daemon.lock_member().await;
     resume_membership(daemon, None, &mut slot).await;

@@ -1,5 +1,6 @@
-//! The agent's side of `skep restore`: decides whether to refuse the restore, and chooses the node's addresses.
-//! `control/manager/src/run/restore.rs` writes the files, and `agent/cli/src/commands/restore.rs` defines the command.
+//! The agent's side of `skep restore`: decides whether to refuse the restore, and chooses the node's
+//! addresses. `control/manager/src/run/restore.rs` writes the files, and `agent/cli/src/commands/restore.rs`
+//! defines the command.
 
 use bytes::Bytes;
 use skep_api::ApiError;
@@ -23,7 +24,8 @@ fn already_member_error() -> ApiError {
 }
 
 impl Daemon {
-    /// Returns the manager's `host:port`. On error, this node is in no swarm, or in the swarm that it was in before.
+    /// Returns the manager's `host:port`. On error, this node is in no swarm, or in the swarm that it was in
+    /// before.
     pub(super) async fn restore_swarm(
         &self,
         request: RestoreRequest,

@@ -1,6 +1,6 @@
-//! `skep uninstall`, which runs when the package is removed. `apt remove` leaves a swarm node as it is, and saves the program for a
-//! later `apt purge`. A purge takes the node out of its swarm, and removes what Skep created on this host. Only volumes and images
-//! stay.
+//! `skep uninstall`, which runs when the package is removed. `apt remove` leaves a swarm node as it is, and
+//! saves the program for a later `apt purge`. A purge takes the node out of its swarm, and removes what Skep
+//! created on this host. Only volumes and images stay.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -25,12 +25,14 @@ use super::restart::start_params;
 use crate::io::assignment_cache::AssignmentCache;
 use crate::state::View;
 
-/// Directory of the saved program, which `packaging/scripts/postrm` runs. systemd creates `/var/lib/skep` on each host.
+/// Directory of the saved program, which `packaging/scripts/postrm` runs. systemd creates `/var/lib/skep` on
+/// each host.
 const UNINSTALL_DIR: &str = "/var/lib/skep/uninstall";
 /// The managers are notified, but a purge does not block on them for longer than this.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Saves the program and its settings for a later purge, if this node is in a swarm or forwards ports. Runs before the package is removed.
+/// Saves the program and its settings for a later purge, if this node is in a swarm or forwards ports. Runs
+/// before the package is removed.
 ///
 /// # Errors
 /// The files cannot be saved.
@@ -70,7 +72,8 @@ fn link_or_copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     copied.with_context(|| format!("copy {} to {}", from.display(), to.display()))
 }
 
-/// Takes this node out of its swarm, and removes what Skep created on this host. The agent must be stopped. Prints what cannot be removed, and continues with the rest.
+/// Takes this node out of its swarm, and removes what Skep created on this host. The agent must be stopped.
+/// Prints what cannot be removed, and continues with the rest.
 ///
 /// # Errors
 /// Containers of the swarm would be left. Everything that a retry needs is then still in place.

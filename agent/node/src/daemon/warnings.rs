@@ -1,5 +1,6 @@
-//! Collects this node's problems for `docker info` and `skep status`, such as faults between nodes, a wrong clock or a subnet that is
-//! used twice. `agent/network/src/connectivity.rs` runs the checks that find these problems.
+//! Collects this node's problems for `docker info` and `skep status`, such as faults between nodes, a wrong
+//! clock or a subnet that is used twice. `agent/network/src/connectivity.rs` runs the checks that find these
+//! problems.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,8 @@ pub fn findings(view: &View) -> Vec<Finding> {
     findings
 }
 
-/// A manager checks all overlay networks. A worker knows only the routing mesh and the networks of its containers.
+/// A manager checks all overlay networks. A worker knows only the routing mesh and the networks of its
+/// containers.
 fn has_unencrypted_network(view: &View, items: &Assignments) -> bool {
     if let Some(manager) = view.manager() {
         let state = manager.state().borrow().clone();
@@ -64,7 +66,8 @@ fn has_unencrypted_network(view: &View, items: &Assignments) -> bool {
             .any(|network| !network.is_node_local() && !network.encrypted)
 }
 
-/// Indexes of the nodes that report their own problems to the managers. Empty on a worker, which does not see those reports.
+/// Indexes of the nodes that report their own problems to the managers. Empty on a worker, which does not see
+/// those reports.
 fn self_reporting_nodes(view: &View) -> BTreeSet<u32> {
     let Some(manager) = view.manager() else {
         return BTreeSet::new();

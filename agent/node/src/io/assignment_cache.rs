@@ -1,6 +1,9 @@
-//! The assignment cache (`ledger.pb`) stores this node's assignments. The node follows them until a manager sends new ones. This module detects a file that is damaged or from another version. `state_store.rs` decides when to write, and handles a full disk.
+//! The assignment cache (`ledger.pb`) stores this node's assignments. The node follows them until a manager
+//! sends new ones. This module detects a file that is damaged or from another version. `state_store.rs`
+//! decides when to write, and handles a full disk.
 //!
-//! The cache has no secrets, configs, certificates or keys for backups: nodes keep these in memory only. Running containers keep their files while the agent is down. New containers wait for the managers.
+//! The cache has no secrets, configs, certificates or keys for backups: nodes keep these in memory only.
+//! Running containers keep their files while the agent is down. New containers wait for the managers.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -40,7 +43,8 @@ impl AssignmentCache {
         }
     }
 
-    /// Loads this node's cached assignments, which no manager has confirmed yet. Returns an empty set if there are none.
+    /// Loads this node's cached assignments, which no manager has confirmed yet. Returns an empty set if
+    /// there are none.
     pub fn load(&self, node_id: &str) -> DesiredState {
         match self.load_any() {
             Some(desired) if desired.node_id == node_id => return desired,
@@ -56,7 +60,9 @@ impl AssignmentCache {
         }
     }
 
-    /// Loads the cached assignments, whichever node they belong to. A damaged file counts as missing, and is retained for analysis. That is safe, because nothing is removed before the managers have sent a complete set.
+    /// Loads the cached assignments, whichever node they belong to. A damaged file counts as missing, and is
+    /// retained for analysis. That is safe, because nothing is removed before the managers have sent a
+    /// complete set.
     pub fn load_any(&self) -> Option<DesiredState> {
         let record = match checksummed_file::read(&self.path) {
             Content::Missing => return None,
@@ -156,7 +162,8 @@ mod tests {
         assert!(ledger.load("n3").items.is_empty());
     }
 
-    /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of crash points.
+    /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of
+    /// crash points.
     fn crashes(seed: u64) -> Result<u64, String> {
         let sim = SimDisk::new(Image::default());
         let mut chance = SeededRng::new(seed);

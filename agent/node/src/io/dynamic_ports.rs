@@ -1,5 +1,5 @@
-//! Chooses free ports for a task's host-mode ports that have no published number. Docker would choose them only when the container
-//! starts, which is too late for `skep.ingress.allow`.
+//! Chooses free ports for a task's host-mode ports that have no published number. Docker would choose them
+//! only when the container starts, which is too late for `skep.ingress.allow`.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -8,7 +8,8 @@ use std::os::fd::OwnedFd;
 use skep_model::{PortConfig, Protocol, PublishMode};
 use skep_orchestrator::network::ports::is_dynamic;
 
-/// Fills in the missing numbers. If there were any, returns the value for the container's label `DYNAMIC_PORTS`.
+/// Fills in the missing numbers. If there were any, returns the value for the container's label
+/// `DYNAMIC_PORTS`.
 ///
 /// # Errors
 /// When the kernel has no free port.

@@ -1,4 +1,5 @@
-//! The file `cards.json`, which records the network interfaces that had this node's addresses. An address may change while the node is off, and `core/nic.rs` then needs this record to choose a replacement.
+//! The file `cards.json`, which records the network interfaces that had this node's addresses. An address may
+//! change while the node is off, and `core/nic.rs` then needs this record to choose a replacement.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ impl InterfaceFile {
         InterfaceFile(state_dir.join("cards.json"))
     }
 
-    /// Returns an empty record if the file cannot be read. An address change is then only followed once the address has been recorded again.
+    /// Returns an empty record if the file cannot be read. An address change is then only followed once the
+    /// address has been recorded again.
     pub fn load(&self) -> NicsByAddress {
         match checksummed_file::read(&self.0) {
             Content::Intact(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),

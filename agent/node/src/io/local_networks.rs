@@ -1,5 +1,6 @@
-//! Reads this node's non-swarm networks from the kernel's routes, and watches for changes. `core/local_networks.rs` selects the
-//! networks to report to the managers, so that overlay networks avoid those subnets.
+//! Reads this node's non-swarm networks from the kernel's routes, and watches for changes.
+//! `core/local_networks.rs` selects the networks to report to the managers, so that overlay networks avoid
+//! those subnets.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

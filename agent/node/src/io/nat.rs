@@ -1,5 +1,6 @@
-//! Detects one-to-one NAT when the user chooses a node's addresses, and stores the result in `nat.json`. Detection at each start would
-//! mistake a lost address, such as that of a stopped VPN, for NAT, and send private traffic through a public interface.
+//! Detects one-to-one NAT when the user chooses a node's addresses, and stores the result in `nat.json`.
+//! Detection at each start would mistake a lost address, such as that of a stopped VPN, for NAT, and send
+//! private traffic through a public interface.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,7 +16,8 @@ use skep_host::io::system::{self, SystemError};
 
 const FILE: &str = "nat.json";
 
-/// Returns `None` if the host has the data path address. As in Swarm, `--listen-addr` selects the local address.
+/// Returns `None` if the host has the data path address. As in Swarm, `--listen-addr` selects the local
+/// address.
 ///
 /// # Errors
 /// When the host has no route to the data path address.
@@ -38,8 +40,8 @@ pub fn detect(own: &OwnAddresses) -> Result<Option<Nat>, SystemError> {
     }))
 }
 
-/// Like [`load`], but removes the record if an interface now has the public address. The address of a VPN that was down during the
-/// join is such a case.
+/// Like [`load`], but removes the record if an interface now has the public address. The address of a VPN
+/// that was down during the join is such a case.
 pub fn load_current(state_dir: &Path) -> Option<Nat> {
     let nat = load(state_dir)?;
     if !is_obsolete(nat) {
@@ -57,7 +59,8 @@ pub fn is_obsolete(nat: Nat) -> bool {
     system::interfaces().is_ok_and(|interfaces| is_local_address(nat.public, &interfaces))
 }
 
-/// A damaged file counts as missing. The network then stays down, and reports that no interface has the address.
+/// A damaged file counts as missing. The network then stays down, and reports that no interface has the
+/// address.
 pub fn load(state_dir: &Path) -> Option<Nat> {
     let path = state_dir.join(FILE);
     let nat = match checksummed_file::read(&path) {

@@ -1,4 +1,5 @@
-//! Regularly writes `seen.pb`, which holds the newest Raft index that this node has seen. From this index, a manager can detect that its own disk was rolled back.
+//! Regularly writes `seen.pb`, which holds the newest Raft index that this node has seen. From this index, a
+//! manager can detect that its own disk was rolled back.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -28,7 +29,8 @@ impl SeenIndexFile {
         }
     }
 
-    /// Returns `None` if the file is missing or unreadable. That is harmless, because managers query several nodes.
+    /// Returns `None` if the file is missing or unreadable. That is harmless, because managers query several
+    /// nodes.
     pub fn load(&self) -> Option<CommitProof> {
         let bytes = disk::read(&self.path).ok()?;
         CommitProof::decode(bytes.as_slice()).ok()

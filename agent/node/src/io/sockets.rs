@@ -1,5 +1,6 @@
-//! Reads a container's TCP sockets from procfs, through one of its processes. `agent/network/src/core/proc_net_tcp.rs` decides which sockets count as
-//! listening ports or open connections.
+//! Reads a container's TCP sockets from procfs, through one of its processes.
+//! `agent/network/src/core/proc_net_tcp.rs` decides which sockets count as listening ports or open
+//! connections.
 
 use std::io;
 

@@ -1,5 +1,5 @@
-//! Advertises this node's anycast addresses while the node can serve. The routes outlive the agent, as the data plane does, so a
-//! restart moves no traffic. `core/anycast.rs` decides when to withdraw them.
+//! Advertises this node's anycast addresses while the node can serve. The routes outlive the agent, as the
+//! data plane does, so a restart moves no traffic. `core/anycast.rs` decides when to withdraw them.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

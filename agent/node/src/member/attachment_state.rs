@@ -1,5 +1,5 @@
-//! Reports when a standalone container on an overlay network stops or starts again, so that other nodes resolve its names only while
-//! it runs.
+//! Reports when a standalone container on an overlay network stops or starts again, so that other nodes
+//! resolve its names only while it runs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,8 @@ pub async fn run(driver: Driver, view: View) {
     }
     let mut desired = view.desired.subscribe();
     let mut locals = driver.connected_endpoints();
-    // A new container does not count as stopped before its first start. That saves two Raft entries for each `docker run`.
+    // A new container does not count as stopped before its first start. That saves two Raft entries for each
+    // `docker run`.
     let mut started: BTreeSet<String> = desired.borrow().items.attachments.keys().cloned().collect();
     loop {
         let items = desired.borrow_and_update().items.clone();

@@ -1,8 +1,10 @@
-//! Starts standalone containers (`docker run --restart=always`) that Docker could not restart because this node's network was down.
-//! That happens after a boot, while the manager is locked, and while the agent is not running. Sets how often containers are checked.
-//! `agent/docker/src/core/autostart.rs` selects the containers.
+//! Starts standalone containers (`docker run --restart=always`) that Docker could not restart because this
+//! node's network was down. That happens after a boot, while the manager is locked, and while the agent is
+//! not running. Sets how often containers are checked. `agent/docker/src/core/autostart.rs` selects the
+//! containers.
 //!
-//! Swarm also starts such containers when the node is back in its swarm (moby daemon/daemon.go, RestartSwarmContainers).
+//! Swarm also starts such containers when the node is back in its swarm (moby daemon/daemon.go,
+//! RestartSwarmContainers).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +16,8 @@ use skep_host::error_format::chain;
 
 use crate::state::View;
 
-/// The first check after the network is up finds nearly all containers. Later checks catch starts that failed on an overloaded node.
+/// The first check after the network is up finds nearly all containers. Later checks catch starts that failed
+/// on an overloaded node.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 pub async fn run(engine: Engine, view: View) {

@@ -1,5 +1,5 @@
-//! Tells the managers when the labels or plugins of this node's Docker Engine change. Sets how often the node polls the Engine and
-//! looks for new volume drivers. `agent/docker/src/engine.rs` defines what is reported.
+//! Tells the managers when the labels or plugins of this node's Docker Engine change. Sets how often the node
+//! polls the Engine and looks for new volume drivers. `agent/docker/src/engine.rs` defines what is reported.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use skep_model::NodeDescription;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The Engine's info is refreshed this often, regardless of events. Each request makes the Engine start two processes.
+/// The Engine's info is refreshed this often, regardless of events. Each request makes the Engine start two
+/// processes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// Plugins that register through a file cause no event, so their directories are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,8 +1,9 @@
-//! While no manager answers this node, the node looks for managers at new addresses. This file decides where the node looks, and how
-//! often.
+//! While no manager answers this node, the node looks for managers at new addresses. This file decides where
+//! the node looks, and how often.
 //!
-//! A manager that has moved, or was restored on a new host, sends its probes from the new address. The manager's host name may also
-//! resolve to that address. The node accepts only a manager with a certificate of this swarm.
+//! A manager that has moved, or was restored on a new host, sends its probes from the new address. The
+//! manager's host name may also resolve to that address. The node accepts only a manager with a certificate
+//! of this swarm.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -52,7 +53,8 @@ async fn wait_until_disconnected(view: &View, delay: Duration) {
     }
 }
 
-/// Passes the session's manager addresses to this node's manager. They include earlier addresses, to which another manager may have returned.
+/// Passes the session's manager addresses to this node's manager. They include earlier addresses, to which
+/// another manager may have returned.
 fn share_known_addresses(view: &View) {
     let Some(manager) = view.manager() else { return };
     for address in &view.managers.borrow().addresses {
@@ -76,7 +78,8 @@ fn manager_names(view: &View) -> Vec<String> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
-/// Uses a dedicated thread. The agent's shutdown would wait for a blocking task, and a DNS lookup may hang for long.
+/// Uses a dedicated thread. The agent's shutdown would wait for a blocking task, and a DNS lookup may hang
+/// for long.
 async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
     let (sender, resolved) = oneshot::channel::<Vec<IpAddr>>();
     let look_up = move || {

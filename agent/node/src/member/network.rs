@@ -1,5 +1,5 @@
-//! Starts the node's network as soon as the assignments identify this node, and then passes updates to the network. Sets the delay
-//! between start attempts.
+//! Starts the node's network as soon as the assignments identify this node, and then passes updates to the
+//! network. Sets the delay between start attempts.
 
 use std::sync::Arc;
 use std::time::Duration;

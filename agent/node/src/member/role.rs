@@ -1,6 +1,6 @@
-//! Renews this node's certificate, starts or stops its manager after `docker node promote` and `demote`, and locks its stored keys
-//! (`--autolock`). Tasks and the network keep running meanwhile. A failed step is retried, and appears as `role error` in
-//! `skep status`. `core/role.rs` decides when a renewal is due.
+//! Renews this node's certificate, starts or stops its manager after `docker node promote` and `demote`, and
+//! locks its stored keys (`--autolock`). Tasks and the network keep running meanwhile. A failed step is
+//! retried, and appears as `role error` in `skep status`. `core/role.rs` decides when a renewal is due.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,9 +25,11 @@ use crate::state::{RoleStatus, View};
 
 /// The system clock may be changed, so the renewal time is recomputed at least this often.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// Interval for checking whether the manager stopped because of failed disk writes, and whether the disk has recovered.
+/// Interval for checking whether the manager stopped because of failed disk writes, and whether the disk has
+/// recovered.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The leader's response to [`Step::JoinRaft`] can arrive before the log entries that make this manager a member. The request is repeated only after this delay, so that the entries can arrive.
+/// The leader's response to [`Step::JoinRaft`] can arrive before the log entries that make this manager a
+/// member. The request is repeated only after this delay, so that the entries can arrive.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// This node's manager, shared with the code that stops the membership.
@@ -37,7 +39,8 @@ pub struct Setup {
     pub view: View,
     pub state_dir: PathBuf,
     pub running: SharedManager,
-    /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started again.
+    /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started
+    /// again.
     pub stored_raft_id: Option<u64>,
     /// The unlock key that currently encrypts the stored keys.
     pub unlock_key: Option<UnlockKey>,
@@ -73,7 +76,8 @@ enum RoleError {
     Lock(#[source] RunError),
 }
 
-/// Runs until the membership ends, which cancels only waits. A step that starts or stops the manager, or that writes files, runs to completion, because the node may next remove those files or start another manager.
+/// Runs until the membership ends, which cancels only waits. A step that starts or stops the manager, or that
+/// writes files, runs to completion, because the node may next remove those files or start another manager.
 pub async fn run(mut setup: Setup) {
     let mut backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(15));
     let mut jitter: f64 = rand::random();
@@ -139,7 +143,9 @@ pub async fn run(mut setup: Setup) {
 }
 
 impl Setup {
-    /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the last renewal by this process. It takes precedence over the system clock, because a clock that is months ahead would always trigger a renewal, and one that is months behind never.
+    /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the last renewal by
+    /// this process. It takes precedence over the system clock, because a clock that is months ahead would
+    /// always trigger a renewal, and one that is months behind never.
     fn renewal_due_in(&self, jitter: f64, started: Instant, renewed: Option<Instant>) -> Duration {
         let Some(names) = self.view.identity.borrow().names() else {
             return Duration::ZERO;

@@ -1,4 +1,5 @@
-//! Tests a swarm member that is broken in three ways: it has no Docker Engine, reaches no manager, and has lost its stored address.
+//! Tests a swarm member that is broken in three ways: it has no Docker Engine, reaches no manager, and has
+//! lost its stored address.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,6 +1,7 @@
-//! Prioritises the calls to the Docker Engine when many are due. Starting a container comes before creating one. The first of a
-//! thousand new tasks can thus serve requests before the last one is created. `reconciler.rs` and `inspections.rs` limit the number of
-//! concurrent calls, because too many would stall the machine.
+//! Prioritises the calls to the Docker Engine when many are due. Starting a container comes before creating
+//! one. The first of a thousand new tasks can thus serve requests before the last one is created.
+//! `reconciler.rs` and `inspections.rs` limit the number of concurrent calls, because too many would stall
+//! the machine.
 
 use std::sync::Arc;
 use std::time::Duration;

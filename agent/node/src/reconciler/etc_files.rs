@@ -1,7 +1,9 @@
-//! Writes the `/etc/resolv.conf` and `/etc/hosts` of tasks on overlay networks. `agent/network/src/core/resolv_conf.rs` and `core/etc_hosts.rs` build the texts.
+//! Writes the `/etc/resolv.conf` and `/etc/hosts` of tasks on overlay networks.
+//! `agent/network/src/core/resolv_conf.rs` and `core/etc_hosts.rs` build the texts.
 //!
-//! Older Engines start a container without waiting until Skep listens at 127.0.0.11 inside it. So resolv.conf first names the node's
-//! link-local resolver, and is changed once the listener is ready. That normally happens before the container's process starts.
+//! Older Engines start a container without waiting until Skep listens at 127.0.0.11 inside it. So resolv.conf
+//! first names the node's link-local resolver, and is changed once the listener is ready. That normally
+//! happens before the container's process starts.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read};
@@ -70,7 +72,8 @@ pub fn create(
     files.into_iter().map(write).collect()
 }
 
-/// Fills the task's hosts file, if it has one. The container must exist, because the default host name is its id.
+/// Fills the task's hosts file, if it has one. The container must exist, because the default host name is its
+/// id.
 pub async fn fill_hosts(
     engine: &Engine,
     dir: &Path,
@@ -107,7 +110,8 @@ pub fn use_loopback_when_ready(network: &Network, dir: &Path, task: &TaskAssignm
     let driver = network.driver();
     let path = dir.join(RESOLV_CONF);
     tokio::spawn(async move {
-        // Otherwise the link-local resolver stays. Either the container has ended, or `skep status` shows the error.
+        // Otherwise the link-local resolver stays. Either the container has ended, or `skep status` shows the
+        // error.
         if let Ok(Ok(())) = tokio::time::timeout(RESOLVER_TIMEOUT, driver.wait_for_resolver(address)).await
             && let Err(error) = blocking(move || if_found(use_loopback(&path)).on_file("update", &path)).await
         {
@@ -116,7 +120,8 @@ pub fn use_loopback_when_ready(network: &Network, dir: &Path, task: &TaskAssignm
     });
 }
 
-/// Edits the file in place, because it is bind-mounted. Keeps a name server that the container has set itself.
+/// Edits the file in place, because it is bind-mounted. Keeps a name server that the container has set
+/// itself.
 fn use_loopback(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut old = String::new();

@@ -1,5 +1,5 @@
-//! Inspects containers outside the reconciler's loop, so that a hanging inspection delays only that container's task. Limits how many
-//! inspections run at a time.
+//! Inspects containers outside the reconciler's loop, so that a hanging inspection delays only that
+//! container's task. Limits how many inspections run at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,7 +78,8 @@ impl Inspections {
         in_flight.map(|in_flight| in_flight.task_id.clone()).collect()
     }
 
-    /// Waits for a result, and returns all that are ready. Returns `None` if no inspection is in flight. Cancel safe.
+    /// Waits for a result, and returns all that are ready. Returns `None` if no inspection is in flight.
+    /// Cancel safe.
     pub async fn next(&mut self) -> Option<Vec<Inspection>> {
         let mut ended = vec![self.calls.join_next().await?];
         ended.extend(std::iter::from_fn(|| self.calls.try_join_next()));

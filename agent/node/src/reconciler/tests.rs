@@ -33,7 +33,8 @@ struct Node {
 impl Node {
     /// `running`: tasks whose containers ran before the agent started, with their faults.
     fn start(running: &[(&str, Option<Fault>)]) -> Node {
-        // The paused clock jumps to the next timer even while bytes wait in a socket. This timer keeps the jumps short.
+        // The paused clock jumps to the next timer even while bytes wait in a socket. This timer keeps the
+        // jumps short.
         tokio::spawn(async {
             loop {
                 sleep(Duration::from_millis(10)).await;

@@ -1,6 +1,6 @@
-//! Carries out one step of a task: pull the image, create, start, wait for an open port, drain, stop or remove. Decides which errors
-//! reject the task ("No such image") and which are retried. Also decides when to pull an image again, and sets the default
-//! `--stop-grace-period`.
+//! Carries out one step of a task: pull the image, create, start, wait for an open port, drain, stop or
+//! remove. Decides which errors reject the task ("No such image") and which are retried. Also decides when to
+//! pull an image again, and sets the default `--stop-grace-period`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,10 +35,13 @@ use crate::state::View;
 
 /// Swarm's default of `--stop-grace-period`.
 const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// How long a container waits for the data plane to catch up. Then it starts anyway, and the tables follow later.
+/// How long a container waits for the data plane to catch up. Then it starts anyway, and the tables follow
+/// later.
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Docker's error for an IP address that another container on the node has (moby daemon/libnetwork/ipamapi). The managers reuse a task's address as soon as the task has ended, while the Engine may still be tearing down its network. (The error for a port in use is lower case: `address already in use`.)
+/// Docker's error for an IP address that another container on the node has (moby daemon/libnetwork/ipamapi).
+/// The managers reuse a task's address as soon as the task has ended, while the Engine may still be tearing
+/// down its network. (The error for a port in use is lower case: `address already in use`.)
 pub(super) const ADDRESS_IN_USE: &str = "Address already in use";
 
 /// How often a container's sockets are polled.
@@ -77,7 +80,8 @@ pub struct Worker {
     /// Whether the Engine may have images of `skep test` or of the gateway.
     pub may_have_own_images: Mutex<bool>,
     pub gateway: GatewayFiles,
-    /// The create and start calls in flight. A node that leaves its swarm waits for them, so that its cleanup misses no container.
+    /// The create and start calls in flight. A node that leaves its swarm waits for them, so that its cleanup
+    /// misses no container.
     pub calls: TaskTracker,
 }
 
@@ -124,7 +128,8 @@ impl Worker {
         if let Err(outcome) = self.prepare_volumes(task_id).await {
             return outcome;
         }
-        // The permit is taken after the pull, so that a slow registry does not delay tasks whose image is present.
+        // The permit is taken after the pull, so that a slow registry does not delay tasks whose image is
+        // present.
         let _permit = self.limiter.acquire_for_create().await;
         let _call = match self.track_call() {
             Ok(call) => call,
@@ -187,7 +192,8 @@ impl Worker {
         }
     }
 
-    /// Returns a token to hold while the Engine creates or starts a container. Fails once the shutdown has begun.
+    /// Returns a token to hold while the Engine creates or starts a container. Fails once the shutdown has
+    /// begun.
     fn track_call(&self) -> Result<TaskTrackerToken, Outcome> {
         let call = self.calls.token();
         if self.view.shutdown.is_cancelled() {
@@ -197,7 +203,8 @@ impl Worker {
         Ok(call)
     }
 
-    /// Pulls the task's image. A failed pull is an error only if the image is missing. The pull is cancelled if the task is no longer desired.
+    /// Pulls the task's image. A failed pull is an error only if the image is missing. The pull is cancelled
+    /// if the task is no longer desired.
     async fn fetch_image(&self, task: &TaskAssignment) -> Result<(), Outcome> {
         let spec = &task.spec.container;
         let present = self
@@ -328,7 +335,8 @@ impl Worker {
         }
     }
 
-    /// The task waits while the node's network is starting. If the start has failed, the task is rejected so that it can run on another node.
+    /// The task waits while the node's network is starting. If the start has failed, the task is rejected so
+    /// that it can run on another node.
     fn network_unavailable(&self) -> Outcome {
         match self.view.problem(Component::NetworkStart) {
             None => Outcome::Retry {
@@ -362,7 +370,8 @@ impl Worker {
         placed.map_err(|error| rejected(chain(&error)))
     }
 
-    /// Handles a failure to create a local network. Retries if the Engine is down, and otherwise rejects the task.
+    /// Handles a failure to create a local network. Retries if the Engine is down, and otherwise rejects the
+    /// task.
     async fn local_network_failed(&self, text: String) -> Outcome {
         match self.engine.negotiate().await {
             Ok(()) => rejected(text),
@@ -378,7 +387,8 @@ impl Worker {
             let reason = "the allow list of the task's host ports is not in force yet".into();
             return Outcome::Retry { reason };
         }
-        // A new volume exists only from this point on, and an old one may have changed since the container was created.
+        // A new volume exists only from this point on, and an old one may have changed since the container
+        // was created.
         if let Err(outcome) = self.prepare_volumes(task_id).await {
             return outcome;
         }
@@ -416,7 +426,8 @@ impl Worker {
         }
     }
 
-    /// Waits until the data plane enforces the task's allow list. The data plane learns the numbers of dynamic ports from the managers.
+    /// Waits until the data plane enforces the task's allow list. The data plane learns the numbers of
+    /// dynamic ports from the managers.
     async fn await_allow_list(&self, task_id: &str) {
         let has_list = self
             .view
@@ -462,7 +473,8 @@ impl Worker {
         matches!(self.engine.container(container_id).await, Ok(None))
     }
 
-    /// Connects the gateway's container to its task's current networks. A failure on one network does not affect the others.
+    /// Connects the gateway's container to its task's current networks. A failure on one network does not
+    /// affect the others.
     async fn connect(&self, task_id: &str, container_id: &str, desired: &DesiredState) -> Outcome {
         let (Some(task), Some(network)) = (desired.task(task_id), self.view.network()) else {
             return Outcome::Inspect(container_id.to_string());
@@ -546,7 +558,10 @@ impl Worker {
         Outcome::Listening
     }
 
-    /// Waits until the task has no connections, for at most `left`. The container's own sockets show every connection, whether it came through a published port, a VIP or the task's own address. The flow tables do not, because only the client's node knows a VIP's flow. The first check is delayed by one interval, for connections that were in flight when the last node removed the task from its tables.
+    /// Waits until the task has no connections, for at most `left`. The container's own sockets show every
+    /// connection, whether it came through a published port, a VIP or the task's own address. The flow tables
+    /// do not, because only the client's node knows a VIP's flow. The first check is delayed by one interval,
+    /// for connections that were in flight when the last node removed the task from its tables.
     async fn drain(&self, task_id: &str, pid: i64, left: Millis) -> Outcome {
         let is_dropped = || {
             let desired = self.view.desired.borrow();
@@ -587,7 +602,8 @@ impl Worker {
         }
     }
 
-    /// Builds a built-in image if it is missing. Builds are serialized, because a second build would untag the first image, which would then never be removed.
+    /// Builds a built-in image if it is missing. Builds are serialized, because a second build would untag
+    /// the first image, which would then never be removed.
     async fn make_own_image(&self, name: &str) -> Result<(), Outcome> {
         let mut may_exist = self.may_have_own_images.lock().await;
         *may_exist = true;
@@ -662,7 +678,8 @@ fn uses_host_network(task: &TaskAssignment) -> bool {
     networks.any(|n| predefined_name(&n.network_id) == Some("host"))
 }
 
-/// Whether the container can do without connection tracking: it is only on overlays, and is not allowed to have its own firewall.
+/// Whether the container can do without connection tracking: it is only on overlays, and is not allowed to
+/// have its own firewall.
 fn can_skip_conntrack(task: &TaskAssignment) -> bool {
     !task.networks.is_empty() && !task.has_node_local_network() && !task.has_net_admin()
 }

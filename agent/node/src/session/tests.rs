@@ -1,4 +1,5 @@
-//! Tests the session's loop against a scripted manager, with a paused clock. The assignments are stored in a real file.
+//! Tests the session's loop against a scripted manager, with a paused clock. The assignments are stored in a
+//! real file.
 
 use std::sync::Arc;
 
@@ -321,7 +322,8 @@ async fn the_node_keeps_what_it_hears_of_managers_and_of_the_log() {
     assert_eq!(file.load(), Some(seen));
 }
 
-/// Runs `test` while the disk hangs and assignments with index 2 wait for their write. Dropping the sender frees the disk.
+/// Runs `test` while the disk hangs and assignments with index 2 wait for their write. Dropping the sender
+/// frees the disk.
 fn with_hanging_disk(test: impl AsyncFnOnce(Node, Client, std::sync::mpsc::Sender<()>)) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).max_blocking_threads(1);

@@ -39,7 +39,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Encodes the identity as `ID:GENERATION:NUMBER:USERS:NAME`. Users are joined by `+`, because restic separates tags by commas.
+    /// Encodes the identity as `ID:GENERATION:NUMBER:USERS:NAME`. Users are joined by `+`, because restic
+    /// separates tags by commas.
     pub(super) fn encode(&self) -> String {
         let users = self.users.join("+");
         format!(
@@ -80,7 +81,8 @@ pub struct VolumeDir {
     pub dir: PathBuf,
 }
 
-/// Returns a volume's path inside a backup: `/volumes/NAME` for a Docker volume, and `/folders/PATH` for a directory.
+/// Returns a volume's path inside a backup: `/volumes/NAME` for a Docker volume, and `/folders/PATH` for a
+/// directory.
 pub fn backup_path(volume: &str) -> PathBuf {
     match volume.starts_with('/') {
         true => format!("/folders{volume}").into(),

@@ -1,7 +1,9 @@
-//! Reads and writes a repository in restic's format. This is the only file that uses `rustic_core`, whose interface changes with most
-//! releases. The format is described in restic's `doc/design.rst`.
+//! Reads and writes a repository in restic's format. This is the only file that uses `rustic_core`, whose
+//! interface changes with most releases. The format is described in restic's `doc/design.rst`.
 //!
-//! The library skips a file that it cannot read, and stores the backup without it. Skep must never do that. So [`Shared`] records the first failure, and counts the files that were read completely. The snapshot is written only if all files were read.
+//! The library skips a file that it cannot read, and stores the backup without it. Skep must never do that.
+//! So [`Shared`] records the first failure, and counts the files that were read completely. The snapshot is
+//! written only if all files were read.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
@@ -37,7 +39,8 @@ const SWARM_TAG: &str = "skep-swarm=";
 /// A snapshot has this tag for each of [`Backup::identities`].
 const VOLUME_TAG: &str = "skep-volume=";
 
-/// restic stores the mode as Go's `fs.FileMode`. These are the bits for setuid, setgid and sticky in Linux and in Go.
+/// restic stores the mode as Go's `fs.FileMode`. These are the bits for setuid, setgid and sticky in Linux
+/// and in Go.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 const FIFO: u32 = 0o010_000;
 const CHARACTER_DEVICE: u32 = 0o020_000;
@@ -134,7 +137,8 @@ impl Repository {
         Ok(backups)
     }
 
-    /// Backs up all files of the volumes, or stores no backup at all. `metadata` supplies the timestamp, the node and the swarm.
+    /// Backs up all files of the volumes, or stores no backup at all. `metadata` supplies the timestamp, the
+    /// node and the swarm.
     pub fn save(self, metadata: &Backup, dirs: &[VolumeDir]) -> Result<Backup, Error> {
         let items = source::list(dirs)?;
         let damaged_packs = self.hide_damaged_packs()?;
@@ -170,12 +174,14 @@ impl Repository {
         parse_snapshot(&stored).ok_or_else(|| Error::Backup("the backup has no volume".to_string()))
     }
 
-    /// Restores volumes of a backup into empty directories, and syncs them. Fails if fewer than `keep_free` bytes would stay free.
+    /// Restores volumes of a backup into empty directories, and syncs them. Fails if fewer than `keep_free`
+    /// bytes would stay free.
     pub fn restore(self, id: &str, dirs: &[VolumeDir], keep_free: u64) -> Result<(), Error> {
         let damaged_packs = self.hide_damaged_packs()?;
         let shared = self.shared;
         let snapshot = shared.check(self.inner.get_snapshot_from_str(id, |_| true))?;
-        // A blob that was stored again appears in the index twice. Only the checked index is guaranteed to choose the intact pack.
+        // A blob that was stored again appears in the index twice. Only the checked index is guaranteed to
+        // choose the intact pack.
         let repository = shared.check(match damaged_packs.is_empty() {
             true => self.inner.to_indexed(),
             false => self.inner.to_indexed_checked(),
@@ -189,7 +195,9 @@ impl Repository {
         Ok(())
     }
 
-    /// Removes the expired backups of `swarm`, and returns their number. Unreferenced data is only marked, and is deleted by a call at least 23 hours later. No backup may run concurrently. `now` is in nanoseconds since 1970. The backups whose ids are in `keep` never expire.
+    /// Removes the expired backups of `swarm`, and returns their number. Unreferenced data is only marked,
+    /// and is deleted by a call at least 23 hours later. No backup may run concurrently. `now` is in
+    /// nanoseconds since 1970. The backups whose ids are in `keep` never expire.
     pub fn prune(self, swarm: &str, now: i64, keep: &[String]) -> Result<usize, Error> {
         // An expired backup may be the last one that can be restored.
         if let Some(pack) = self.hide_damaged_packs()?.first() {
@@ -219,10 +227,12 @@ impl Repository {
         Ok(ids.len())
     }
 
-    /// Returns the indexed packs that are missing or have the wrong size. If there are any, later listings contain only the intact packs.
+    /// Returns the indexed packs that are missing or have the wrong size. If there are any, later listings
+    /// contain only the intact packs.
     ///
-    /// The library's checked index leaves out the packs that are not listed, so a backup stores their data again. But it fails on a
-    /// truncated pack, and it adds packs without an index entry, which prune would delete. So both kinds are hidden from it.
+    /// The library's checked index leaves out the packs that are not listed, so a backup stores their data
+    /// again. But it fails on a truncated pack, and it adds packs without an index entry, which prune would
+    /// delete. So both kinds are hidden from it.
     fn hide_damaged_packs(&self) -> Result<BTreeSet<Id>, Error> {
         let shared = &self.shared;
         // The index is read first, because a concurrent backup writes its packs before its index.
@@ -290,7 +300,8 @@ struct Shared {
     failure: OnceLock<Error>,
     /// The number of entries still to be listed, plus the number of files still to be read completely.
     unread: AtomicUsize,
-    /// The pack list to use instead of the real one if the repository is damaged. See [`Repository::hide_damaged_packs`].
+    /// The pack list to use instead of the real one if the repository is damaged. See
+    /// [`Repository::hide_damaged_packs`].
     intact_packs: OnceLock<Vec<(Id, u32)>>,
 }
 
@@ -479,7 +490,8 @@ impl Read for Reader {
     }
 }
 
-/// Converts a file to a restic node. Omits metadata that differs between two copies of the same file, so that unchanged directories take no new space.
+/// Converts a file to a restic node. Omits metadata that differs between two copies of the same file, so that
+/// unchanged directories take no new space.
 fn to_restic_node(item: &SourceFile) -> Result<Node, Error> {
     let entry = &item.entry;
     let attributes = item.attributes()?;
@@ -585,7 +597,8 @@ fn to_attributes(meta: Metadata) -> Attributes {
     }
 }
 
-/// Restores the directory `root` recursively. The library's own restore is not used, because it only logs failures to set an owner or a mode.
+/// Restores the directory `root` recursively. The library's own restore is not used, because it only logs
+/// failures to set an owner or a mode.
 fn extract(
     repository: &rustic_core::Repository<IndexedFullStatus>,
     shared: &Shared,

@@ -1,4 +1,5 @@
-//! Decides which backups are removed. Days, weeks and months are in UTC, and count only if they contain a backup. So a volume that gets no new backups keeps its old ones.
+//! Decides which backups are removed. Days, weeks and months are in UTC, and count only if they contain a
+//! backup. So a volume that gets no new backups keeps its old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +9,15 @@ use jiff::tz::TimeZone;
 use super::record::Backup;
 
 const DAY: i64 = 24 * 3600 * 1_000_000_000;
-/// All backups younger than this are kept, so that a backup from before a risky change survives the next nightly backup.
+/// All backups younger than this are kept, so that a backup from before a risky change survives the next
+/// nightly backup.
 const KEEP_WITHIN: i64 = 2 * DAY;
 
 /// Maps a time to the number of its day, week or month.
 type Period = fn(i64) -> i64;
 
-/// For each kind of period, the number of periods whose last backup is kept. Weeks begin on Monday, and 1 January 1970 was a Thursday.
+/// For each kind of period, the number of periods whose last backup is kept. Weeks begin on Monday, and 1
+/// January 1970 was a Thursday.
 const RETENTION_POLICY: [(usize, Period); 3] = [
     (7, |at| at.div_euclid(DAY)),
     (4, |at| (at.div_euclid(DAY) + 3).div_euclid(7)),

@@ -1,4 +1,5 @@
-//! Writes the files of a backup into an empty directory. The backup is not trusted: no name or link in it can escape the directory.
+//! Writes the files of a backup into an empty directory. The backup is not trusted: no name or link in it can
+//! escape the directory.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -104,7 +105,8 @@ impl<'a> Sink<'a> {
         fs::ftruncate(&content.file, size).map_err(|errno| self.error("resize", path, errno))
     }
 
-    /// Sets a file's attributes. Call this for a directory after writing its contents, which would otherwise change its timestamp and inherit its ACL.
+    /// Sets a file's attributes. Call this for a directory after writing its contents, which would otherwise
+    /// change its timestamp and inherit its ACL.
     pub fn set_attributes(&self, path: &[u8], desired: &Attributes) -> Result<(), Error> {
         self.activity.add(0);
         let handle = self.dir.resolve(path).map_err(self.dir.error("open", path))?;

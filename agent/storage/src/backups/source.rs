@@ -19,7 +19,8 @@ use crate::io::root_dir::RootDir;
 use crate::io::scan::scan;
 use crate::options::Options;
 
-/// The max total size of holes in one backup, in bytes. The library reads and hashes holes as zeros, which delays the node's other backups.
+/// The max total size of holes in one backup, in bytes. The library reads and hashes holes as zeros, which
+/// delays the node's other backups.
 const MAX_HOLE_BYTES: u64 = 256 << 30;
 
 /// A file of any kind that is backed up.
@@ -55,14 +56,16 @@ impl SourceFile {
         if size <= self.entry.bytes_on_disk {
             return Ok(0);
         }
-        // A compressed file also takes fewer bytes than its size, so only the file system can tell what is a hole.
+        // A compressed file also takes fewer bytes than its size, so only the file system can tell what is a
+        // hole.
         let runs =
             data_ranges(&self.open()?, 0..size).map_err(self.dir.error("read", &self.relative_path))?;
         Ok(size - runs.iter().map(|run| run.end - run.start).sum::<u64>())
     }
 }
 
-/// Fails if the holes of all files exceed [`MAX_HOLE_BYTES`]. The error names the file with the most hole bytes.
+/// Fails if the holes of all files exceed [`MAX_HOLE_BYTES`]. The error names the file with the most hole
+/// bytes.
 fn check_holes(items: &[SourceFile]) -> Result<(), Error> {
     let holes = items
         .iter()

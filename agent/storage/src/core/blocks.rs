@@ -1,6 +1,7 @@
 //! The hashes of a file's blocks, and which blocks differ.
 //!
-//! Databases write pages in place, so blocks have fixed boundaries. With blocks of 16 KiB, a change of 1 % of the 8 KiB pages sends 2 % of the file. Files are read in spans of 64 blocks.
+//! Databases write pages in place, so blocks have fixed boundaries. With blocks of 16 KiB, a change of 1 % of
+//! the 8 KiB pages sends 2 % of the file. Files are read in spans of 64 blocks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +19,8 @@ pub type Hash = u128;
 pub const HOLE: Hash = 0;
 /// The placeholder hash of a block with unknown contents. It differs from every real hash.
 const UNKNOWN: Hash = 1;
-/// The placeholder hash of a block that was not read because it is unchanged. [`BlockHashes::complete`] replaces this value.
+/// The placeholder hash of a block that was not read because it is unchanged. [`BlockHashes::complete`]
+/// replaces this value.
 pub const UNREAD: Hash = 2;
 /// The hash of a full block of zeros.
 pub static ZEROS: LazyLock<Hash> = LazyLock::new(|| hash(&[0; BLOCK_SIZE]));
@@ -56,7 +58,8 @@ pub fn marked_bytes<'a>(bits: impl IntoIterator<Item = &'a u64>) -> u64 {
         .sum()
 }
 
-/// The block hashes of one file, by span number. Holes at the end of a span, and spans that are entirely a hole, take no memory.
+/// The block hashes of one file, by span number. Holes at the end of a span, and spans that are entirely a
+/// hole, take no memory.
 #[derive(Debug, Default)]
 pub struct BlockHashes(BTreeMap<u64, Vec<Hash>>);
 

@@ -1,7 +1,9 @@
-//! The checksum of a file's contents, derived from the hashes of its blocks. The source has these hashes, so it reads nothing for it.
+//! The checksum of a file's contents, derived from the hashes of its blocks. The source has these hashes, so
+//! it reads nothing for it.
 //!
-//! A file's checksum is the XOR of the checksums of its spans, so threads can read the spans in any order. Holes and blocks of zeros count
-//! as the same, because file systems differ in where they keep holes. The checksum detects damage, but not an attacker.
+//! A file's checksum is the XOR of the checksums of its spans, so threads can read the spans in any order.
+//! Holes and blocks of zeros count as the same, because file systems differ in where they keep holes. The
+//! checksum detects damage, but not an attacker.
 
 use super::blocks::{self, BLOCK_SIZE, HOLE, Hash, SPAN_SIZE, ZEROS};
 

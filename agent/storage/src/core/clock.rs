@@ -1,8 +1,11 @@
 //! Chooses the time of a recovery point when the source's clock has gone backwards.
 
-/// Returns the time to record for a commit. `source` is the commit's time by the source's clock, `previous` is the time of the previous commit, and `standby` is the standby's current time. All are in nanoseconds since 1970.
+/// Returns the time to record for a commit. `source` is the commit's time by the source's clock, `previous`
+/// is the time of the previous commit, and `standby` is the standby's current time. All are in nanoseconds
+/// since 1970.
 ///
-/// A result before `previous` means that both clocks contradict `previous`. The caller must then correct the history.
+/// A result before `previous` means that both clocks contradict `previous`. The caller must then correct the
+/// history.
 pub fn commit_time(source: i64, previous: i64, standby: i64) -> i64 {
     // If the source's time were recorded, a restore to an earlier time would return this newer data.
     let source_is_behind = source < previous && previous <= standby;

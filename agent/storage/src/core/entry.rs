@@ -47,7 +47,8 @@ pub struct Time {
     pub nanos: u32,
 }
 
-/// Identifies a file across all its hard links. File systems reuse inode numbers, so the identity includes the birth time.
+/// Identifies a file across all its hard links. File systems reuse inode numbers, so the identity includes
+/// the birth time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Inode {
     pub device: u64,
@@ -55,7 +56,8 @@ pub struct Inode {
     pub created: Time,
 }
 
-/// The values that reveal whether a file has changed. Programs can set `modified`, but not `changed` (the ctime).
+/// The values that reveal whether a file has changed. Programs can set `modified`, but not `changed` (the
+/// ctime).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     pub inode: Inode,
@@ -93,7 +95,8 @@ pub fn name_memory(path: &[u8]) -> u64 {
     1024 + 4 * path.len() as u64
 }
 
-/// Numbers the files of a tree from 0, in the order of their first names. Returns a number for each name. Hard links share a number.
+/// Numbers the files of a tree from 0, in the order of their first names. Returns a number for each name.
+/// Hard links share a number.
 pub fn number_files(tree: &Tree) -> Vec<usize> {
     let mut linked: HashMap<Inode, (usize, &Kind)> = HashMap::new();
     let mut count = 0;

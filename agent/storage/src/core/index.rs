@@ -1,6 +1,9 @@
-//! The names and attributes of all files on a standby. The standby keeps them in this index instead of a real directory tree, so it can change all of them atomically. It also never has to create the source's setuid programs or device files.
+//! The names and attributes of all files on a standby. The standby keeps them in this index instead of a real
+//! directory tree, so it can change all of them atomically. It also never has to create the source's setuid
+//! programs or device files.
 //!
-//! A name is the number of its root directory, followed by the path inside that directory: `0`, `0/base`, `1/wal`.
+//! A name is the number of its root directory, followed by the path inside that directory: `0`, `0/base`,
+//! `1/wal`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,12 +30,13 @@ pub struct File {
     pub checksum: u64,
 }
 
-/// The memory that an extended attribute takes in addition to its name and value, in bytes: two vectors, and the allocator's overhead for each.
+/// The memory that an extended attribute takes in addition to its name and value, in bytes: two vectors, and
+/// the allocator's overhead for each.
 const XATTR_OVERHEAD: usize = size_of::<Xattr>() + 2 * 32;
 
 impl File {
-    /// An estimate of the bytes of memory that the file's link target and extended attributes take. The standby has each file in two
-    /// indexes. [`name_memory`] covers the fields of fixed size.
+    /// An estimate of the bytes of memory that the file's link target and extended attributes take. The
+    /// standby has each file in two indexes. [`name_memory`] covers the fields of fixed size.
     pub fn memory(&self) -> u64 {
         let xattrs = self.attributes.iter().flat_map(|attributes| &attributes.xattrs);
         let bytes = xattrs.map(|xattr| XATTR_OVERHEAD + xattr.name.len() + xattr.value.len());

@@ -1,6 +1,8 @@
-//! Paths relative to a root directory. A path is a byte string of names joined by `/`. The root itself has the empty path.
+//! Paths relative to a root directory. A path is a byte string of names joined by `/`. The root itself has
+//! the empty path.
 
-/// The max length of a path, in bytes. The kernel only limits the path of a single call, so a directory can contain paths longer than `PATH_MAX`.
+/// The max length of a path, in bytes. The kernel only limits the path of a single call, so a directory can
+/// contain paths longer than `PATH_MAX`.
 pub const MAX_LENGTH: usize = 16 << 10;
 
 /// Whether the path is in canonical form, and refers to the root directory or something inside it.
@@ -25,7 +27,8 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// Formats a path for a message: quoted, with control characters escaped, and shortened to its end if it is long.
+/// Formats a path for a message: quoted, with control characters escaped, and shortened to its end if it is
+/// long.
 pub fn display(path: &[u8]) -> String {
     if path.is_empty() {
         return "the folder".to_string();

@@ -1,6 +1,7 @@
 //! The sender's model of the target's directory: its names, its files, and the hashes of their blocks.
 //!
-//! The sender updates the replica with each change that it sends. If the target cannot apply a change, the session ends. So the replica is always accurate in a live session.
+//! The sender updates the replica with each change that it sends. If the target cannot apply a change, the
+//! session ends. So the replica is always accurate in a live session.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -21,11 +22,13 @@ pub struct File {
     pub source: Option<Inode>,
     /// If set, the contents equal the source's for as long as the source file has this stamp.
     pub synced_stamp: Option<Stamp>,
-    /// If set, the contents equal those of this source file, except for the spans that the kernel's trace reports as written.
+    /// If set, the contents equal those of this source file, except for the spans that the kernel's trace
+    /// reports as written.
     pub tracked: Option<Inode>,
     /// The time (by `io::pages::now`) since which the contents have relied on that trace.
     pub partly_read_since: Option<Duration>,
-    /// The hash of the attributes, and the access time, that were last sent. A change of the contents resets this field, because such a change also updates the target's timestamps and can clear setuid bits.
+    /// The hash of the attributes, and the access time, that were last sent. A change of the contents resets
+    /// this field, because such a change also updates the target's timestamps and can clear setuid bits.
     pub attributes: Option<(Hash, Time)>,
     /// Whether the standby has the checksum of the current contents.
     pub has_checksum: bool,

@@ -1,6 +1,8 @@
 //! Plans the changes that give the target the same directory tree as the source.
 //!
-//! A file that was renamed on the source keeps its copy on the target, so its data is not sent again. While the old names are removed, a hard link in a temporary directory keeps that copy alive. This works for any set of renames, even for swapped names.
+//! A file that was renamed on the source keeps its copy on the target, so its data is not sent again. While
+//! the old names are removed, a hard link in a temporary directory keeps that copy alive. This works for any
+//! set of renames, even for swapped names.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem;
@@ -56,7 +58,8 @@ pub fn sync_tree<'a>(replica: &mut Replica, tree: &'a Tree) -> TreeDiff<'a> {
 
 type Names = BTreeMap<Vec<u8>, usize>;
 
-/// Matches each file of the replica to a source file: preferably the file that it was copied from, or else a file with one of its names. Directories cannot be hard-linked, so they match by name only.
+/// Matches each file of the replica to a source file: preferably the file that it was copied from, or else a
+/// file with one of its names. Directories cannot be hard-linked, so they match by name only.
 fn match_files(replica: &Replica, names: &Names, sources: &[(&[u8], &Entry)]) -> Vec<Option<usize>> {
     let movable = replica
         .files

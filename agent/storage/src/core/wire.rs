@@ -1,6 +1,8 @@
 //! The wire format. Never reuse a tag.
 //!
-//! Each side first sends a handshake: `skep-vol`, then the min and the max version that it supports (16 bits each). Frames follow: a 32-bit length, then a [`Message`] of that length. Numbers are big-endian. An empty frame is a keepalive.
+//! Each side first sends a handshake: `skep-vol`, then the min and the max version that it supports (16 bits
+//! each). Frames follow: a 32-bit length, then a [`Message`] of that length. Numbers are big-endian. An empty
+//! frame is a keepalive.
 //!
 //! ```text
 //! target:  ListEntry... Hashes... Listed
@@ -10,7 +12,9 @@
 //! target:  Finished
 //! ```
 //!
-//! A session of `replication.rs` has several directories. The target lists them one after the other. The source begins the changes of each directory with `Select`, and ends a recovery point with `Commit`. The target responds to `Commit` with `Synced`, too.
+//! A session of `replication.rs` has several directories. The target lists them one after the other. The
+//! source begins the changes of each directory with `Select`, and ends a recovery point with `Commit`. The
+//! target responds to `Commit` with `Synced`, too.
 //!
 //! Either side may send `Failed` at any time, which ends the session.
 
@@ -138,12 +142,14 @@ pub enum Body {
     Select(u32),
     #[prost(message, tag = "19")]
     Commit(Commit),
-    /// The checksum of a file's contents (`checksum.rs`). It is sent before `Commit` for each file that has changed and is not empty.
+    /// The checksum of a file's contents (`checksum.rs`). It is sent before `Commit` for each file that has
+    /// changed and is not empty.
     #[prost(fixed64, tag = "20")]
     Checksum(u64),
 }
 
-/// Marks a recovery point: with the changes so far, the target has a consistent snapshot of the source's directories.
+/// Marks a recovery point: with the changes so far, the target has a consistent snapshot of the source's
+/// directories.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message, serde::Serialize, serde::Deserialize)]
 pub struct Commit {
     /// The time by the source's clock, in nanoseconds since 1970.
@@ -157,7 +163,8 @@ pub struct Commit {
 /// One entry in the target's file listing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ListEntry {
-    /// The file's number. Files are numbered from 0 in the order of their first names, and hard links share a number.
+    /// The file's number. Files are numbered from 0 in the order of their first names, and hard links share a
+    /// number.
     #[prost(uint64, tag = "1")]
     pub file: u64,
     #[prost(message, required, tag = "2")]
@@ -213,7 +220,8 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// Rejects values that the kernel interprets as "leave unchanged": the largest id, and some out-of-range values of nanoseconds.
+    /// Rejects values that the kernel interprets as "leave unchanged": the largest id, and some out-of-range
+    /// values of nanoseconds.
     fn is_valid(&self) -> bool {
         self.mode <= 0o7777
             && self.owner.max(self.group) < u32::MAX

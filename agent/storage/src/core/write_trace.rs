@@ -1,8 +1,10 @@
-//! Parses the kernel's trace of writes to ext4 and XFS, and decides which blocks of a file may have changed. `io/tracer.rs` collects the trace.
+//! Parses the kernel's trace of writes to ext4 and XFS, and decides which blocks of a file may have changed.
+//! `io/tracer.rs` collects the trace.
 //!
-//! The kernel reports each folio (a run of pages) that turns from clean to dirty, whether by `write` or through `mmap`. Further writes to a
-//! dirty folio are not reported. A direct write (`O_DIRECT`, as from MySQL) is reported when it begins and, from Linux 6.4 on, when it
-//! ends. Any other way to change a file is a *bypass*, and makes the whole file unknown.
+//! The kernel reports each folio (a run of pages) that turns from clean to dirty, whether by `write` or
+//! through `mmap`. Further writes to a dirty folio are not reported. A direct write (`O_DIRECT`, as from
+//! MySQL) is reported when it begins and, from Linux 6.4 on, when it ends. Any other way to change a file is
+//! a *bypass*, and makes the whole file unknown.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,14 +12,17 @@ use std::time::Duration;
 
 use super::blocks::{BlockBitmap, bitmap_entries, mark};
 
-/// The name of the dirty-folio event: first for Linux 5.17 and later, then for earlier versions (mm/page-writeback.c, `folio_account_dirtied`).
+/// The name of the dirty-folio event: first for Linux 5.17 and later, then for earlier versions
+/// (mm/page-writeback.c, `folio_account_dirtied`).
 pub const DIRTY_EVENTS: [&str; 2] = [
     "writeback/writeback_dirty_folio",
     "writeback/writeback_dirty_page",
 ];
-/// The event for the start of a direct or DAX write, and its filter: `IOMAP_WRITE` or `IOMAP_ZERO`, combined with `IOMAP_DIRECT` or `IOMAP_DAX` (include/linux/iomap.h).
+/// The event for the start of a direct or DAX write, and its filter: `IOMAP_WRITE` or `IOMAP_ZERO`, combined
+/// with `IOMAP_DIRECT` or `IOMAP_DAX` (include/linux/iomap.h).
 pub const DIRECT_START_EVENT: (&str, &str) = ("iomap/iomap_iter", "(flags & 3) && (flags & 272) && ");
-/// Groups of optional events. A group is used only if the kernel has all its events. A file system whose group is missing fails the self-test.
+/// Groups of optional events. A group is used only if the kernel has all its events. A file system whose
+/// group is missing fails the self-test.
 pub const EVENT_GROUPS: [&[&str]; 4] = [
     &[
         "ext4/ext4_truncate_enter",
@@ -40,19 +45,24 @@ pub const EVENT_GROUPS: [&[&str]; 4] = [
     &["xfs/xfs_exchrange_before"],
     &[DIRECT_END_EVENT],
 ];
-/// The event for the end of a direct read or write. The kernel reports it after it has dropped the stale pages from its cache.
+/// The event for the end of a direct read or write. The kernel reports it after it has dropped the stale
+/// pages from its cache.
 pub const DIRECT_END_EVENT: &str = "iomap/iomap_dio_complete";
 /// A bypass or a direct write is assumed to have ended this long after it began.
 const MAX_WRITE_DURATION: Duration = Duration::from_secs(60);
-/// The max number of tracked direct writes without a reported end. Further writes count as a bypass, which bounds memory use.
+/// The max number of tracked direct writes without a reported end. Further writes count as a bypass, which
+/// bounds memory use.
 const MAX_UNFINISHED: usize = 1 << 16;
-/// A direct write larger than this counts as a bypass. One call writes at most 2 GiB (`MAX_RW_COUNT` in include/linux/fs.h).
+/// A direct write larger than this counts as a bypass. One call writes at most 2 GiB (`MAX_RW_COUNT` in
+/// include/linux/fs.h).
 const MAX_DIRECT_BYTES: u64 = 1 << 31;
 
-/// A folio that was reported within this time may stay dirty after a sync, because the kernel reports a folio just before a sync can find it.
+/// A folio that was reported within this time may stay dirty after a sync, because the kernel reports a folio
+/// just before a sync can find it.
 const SYNC_RACE_WINDOW: Duration = Duration::from_millis(100);
 
-/// A trace event. Inodes are identified without their device, so a file with the same number on another device only causes unnecessary reads.
+/// A trace event. Inodes are identified without their device, so a file with the same number on another
+/// device only causes unnecessary reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     File {
@@ -69,7 +79,8 @@ pub enum Change {
     Dirty(u64),
     /// A direct write of these bytes has begun.
     Began(Range<u64>),
-    /// A direct read or write of these bytes has ended. The kernel does not always tell which of the two, so both count as changes.
+    /// A direct read or write of these bytes has ended. The kernel does not always tell which of the two, so
+    /// both count as changes.
     Ended(Range<u64>),
     Bypass,
 }
@@ -86,7 +97,9 @@ pub fn parse(line: &str) -> Event {
             return Some((after(" ino=")?, Change::Dirty(after(" index=")?)));
         }
         let change = if line.starts_with("iomap_iter:") && line.contains(" flags WRITE|DIRECT") {
-            // The first event of a write at offset 0 has the length 0 (`iomap_length` in include/linux/iomap.h). The end event gives the true length. Kernels without end events report each chunk of the write.
+            // The first event of a write at offset 0 has the length 0 (`iomap_length` in
+            // include/linux/iomap.h). The end event gives the true length. Kernels without end events report
+            // each chunk of the write.
             let start = after(" pos ")?;
             let length = after(" length ")?;
             Change::Began(start..start.checked_add(length)?.max(1))
@@ -110,7 +123,8 @@ pub fn parse(line: &str) -> Event {
 pub struct WriteLog {
     /// The reported blocks of each span (see [`BlockBitmap`]), and when the last of them was reported.
     spans: BTreeMap<u64, (u64, Duration)>,
-    /// The direct writes without a reported end. Maps each write's end offset to its start offset and start time.
+    /// The direct writes without a reported end. Maps each write's end offset to its start offset and start
+    /// time.
     unfinished: BTreeMap<u64, (u64, Duration)>,
     /// Until this time, the start of a direct write counts as a bypass.
     warmup_until: Duration,
@@ -118,7 +132,9 @@ pub struct WriteLog {
 }
 
 impl WriteLog {
-    /// `has_end_events` says whether the kernel has [`DIRECT_END_EVENT`]. Without that event, a direct write that began just before `now` is never reported. So a file that gets direct writes is read completely until such a write must have ended.
+    /// `has_end_events` says whether the kernel has [`DIRECT_END_EVENT`]. Without that event, a direct write
+    /// that began just before `now` is never reported. So a file that gets direct writes is read completely
+    /// until such a write must have ended.
     pub fn new(now: Duration, has_end_events: bool) -> WriteLog {
         WriteLog {
             spans: BTreeMap::new(),
@@ -176,7 +192,8 @@ impl WriteLog {
         self.unknown_until.is_none().then_some(marks)
     }
 
-    /// Forgets the recorded writes. The caller must then sync all dirty pages, and read the blocks that [`WriteLog::marks`] returned.
+    /// Forgets the recorded writes. The caller must then sync all dirty pages, and read the blocks that
+    /// [`WriteLog::marks`] returned.
     pub fn reset(&mut self, now: Duration) {
         self.spans
             .retain(|_, (_, reported)| now < *reported + SYNC_RACE_WINDOW);
@@ -186,7 +203,9 @@ impl WriteLog {
     }
 }
 
-/// Returns the largest byte range that a folio may cover, because the event does not include its size. A folio is aligned to its size. It is at most as large as a huge page, which has one page for each entry of a page table (`MAX_PAGECACHE_ORDER` in include/linux/pagemap.h).
+/// Returns the largest byte range that a folio may cover, because the event does not include its size. A
+/// folio is aligned to its size. It is at most as large as a huge page, which has one page for each entry of
+/// a page table (`MAX_PAGECACHE_ORDER` in include/linux/pagemap.h).
 fn folio_range(page: u64, page_bytes: u64) -> Range<u64> {
     let pages = 1 << page.trailing_zeros().min((page_bytes / 8).ilog2());
     page.saturating_mul(page_bytes)..page.saturating_add(pages).saturating_mul(page_bytes)

@@ -1,4 +1,5 @@
-//! Reads and sets owners, modes, time stamps and extended attributes. Linux stores ACLs and file capabilities as extended attributes.
+//! Reads and sets owners, modes, time stamps and extended attributes. Linux stores ACLs and file capabilities
+//! as extended attributes.
 
 use rustix::fs::{self, AtFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::{Errno, Result};
@@ -9,10 +10,12 @@ use crate::core::wire::{Attributes, MAX_XATTR_BYTES, MAX_XATTRS, Xattr};
 
 /// The kernel's limit for the list of names, and for one value, in bytes.
 const XATTR_MAX: usize = 64 << 10;
-/// Attributes that are never copied, because each host's security modules set them according to their own policy and keys.
+/// Attributes that are never copied, because each host's security modules set them according to their own
+/// policy and keys.
 const HOST_SPECIFIC_XATTRS: [&[u8]; 3] = [b"security.selinux", b"security.ima", b"security.evm"];
 
-/// Combines the scanned metadata with the file's extended attributes. Fails with `E2BIG` if those do not fit into a message.
+/// Combines the scanned metadata with the file's extended attributes. Fails with `E2BIG` if those do not fit
+/// into a message.
 pub fn read(handle: &Handle, entry: &Entry) -> Result<Attributes> {
     let proc_path = handle.proc_path();
     let mut xattrs = Vec::new();
@@ -43,7 +46,8 @@ pub fn read(handle: &Handle, entry: &Entry) -> Result<Attributes> {
     })
 }
 
-/// Sets all attributes, and removes other extended attributes, such as an inherited ACL. An error names the action that failed.
+/// Sets all attributes, and removes other extended attributes, such as an inherited ACL. An error names the
+/// action that failed.
 ///
 /// The order matters: `chown` removes setuid bits and capabilities, and setting an ACL changes the mode.
 pub fn write(handle: &Handle, attributes: &Attributes) -> std::result::Result<(), (&'static str, Errno)> {

@@ -1,4 +1,6 @@
-//! Connects the blocking file threads to the asynchronous stream. An I/O task moves frames between the stream and two bounded queues. A full queue blocks its writer. The task also sends keepalives, and detects a silent peer.
+//! Connects the blocking file threads to the asynchronous stream. An I/O task moves frames between the stream
+//! and two bounded queues. A full queue blocks its writer. The task also sends keepalives, and detects a
+//! silent peer.
 
 use std::io;
 use std::pin::pin;
@@ -110,7 +112,8 @@ impl IoTask {
             .unwrap_or(Error::Cancelled)
     }
 
-    /// Gives the last messages time to arrive, after the [`Connection`] was dropped. Closing a socket with unread data could discard them.
+    /// Gives the last messages time to arrive, after the [`Connection`] was dropped. Closing a socket with
+    /// unread data could discard them.
     pub async fn close(&mut self) {
         if timeout(LINGER_TIMEOUT, self.closed()).await.is_err() {
             self.task.abort();
@@ -151,7 +154,8 @@ impl Connection {
         }
     }
 
-    /// Buffers the following messages in memory, so that [`Connection::send`] does not wait for the network. Buffering stops automatically when the messages take too much memory.
+    /// Buffers the following messages in memory, so that [`Connection::send`] does not wait for the network.
+    /// Buffering stops automatically when the messages take too much memory.
     pub fn cork(&self) {
         self.corked.lock().get_or_insert_default();
     }
@@ -238,7 +242,8 @@ async fn read_frames(
         if length > 0 {
             let mut frame = vec![0; length];
             read_exact_with_timeout(&mut reader, &mut frame).await?;
-            // After the receiving side is dropped, messages are discarded until the peer closes the connection.
+            // After the receiving side is dropped, messages are discarded until the peer closes the
+            // connection.
             messages.send(wire::decode(&frame)?).await.unwrap_or_default();
         }
     }

@@ -29,7 +29,8 @@ enum Region {
     Blocks(BlockBitmap),
 }
 
-/// Splits a file into jobs of at least 64 MiB. The number of jobs is capped at 64, because a sparse file can have almost any size.
+/// Splits a file into jobs of at least 64 MiB. The number of jobs is capped at 64, because a sparse file can
+/// have almost any size.
 pub fn jobs_for_file<'a>(file: usize, path: &'a [u8], entry: &'a Entry) -> impl Iterator<Item = Job<'a>> {
     let count = entry.stamp.size.div_ceil(SPAN_SIZE);
     let step = count.div_ceil(64).max(64);
@@ -77,7 +78,8 @@ impl Job<'_> {
 pub enum Chunk<'a> {
     /// Spans without any data.
     Holes(Range<u64>),
-    /// A span with data. In a job from [`jobs_for_blocks`], unmarked blocks have the hash [`UNREAD`], and their data is meaningless.
+    /// A span with data. In a job from [`jobs_for_blocks`], unmarked blocks have the hash [`UNREAD`], and
+    /// their data is meaningless.
     Span {
         number: u64,
         data: &'a [u8],
@@ -117,7 +119,8 @@ fn open(dir: &RootDir, path: &[u8], entry: &Entry) -> Result<File, Errno> {
     dir.resolve(path)?.ensure_same(entry)?.open(OFlags::RDONLY)
 }
 
-/// Snapshots a file as an unnamed reflink, which shares all blocks and preserves the current contents. This takes milliseconds. Fails on file systems without reflinks, such as ext4.
+/// Snapshots a file as an unnamed reflink, which shares all blocks and preserves the current contents. This
+/// takes milliseconds. Fails on file systems without reflinks, such as ext4.
 pub fn snapshot(dir: &RootDir, path: &[u8], entry: &Entry) -> Result<File, Errno> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     let original = open(dir, path, entry)?;
@@ -228,12 +231,14 @@ fn read_at(file: &File, data: &mut [u8], offset: u64) -> Result<(), Errno> {
 /// Finds the data in a sparse file.
 struct Extents<'a> {
     file: &'a File,
-    /// The last data extent that was found. It is cached because finding its end can take time proportional to its length.
+    /// The last data extent that was found. It is cached because finding its end can take time proportional
+    /// to its length.
     current: Range<u64>,
 }
 
 impl Extents<'_> {
-    /// Returns the first offset with data at or after `offset`, or `u64::MAX`. Offsets must not decrease between calls.
+    /// Returns the first offset with data at or after `offset`, or `u64::MAX`. Offsets must not decrease
+    /// between calls.
     fn next_data(&mut self, offset: u64) -> Result<u64, Errno> {
         if self.current.end <= offset {
             let run = fs::seek(self.file, SeekFrom::Data(offset))

@@ -41,7 +41,8 @@ impl DiskSpace {
     }
 }
 
-/// Measures a directory on the source, without reading any file contents. Fails if the directory has too many files to transfer. Dropping the future stops the work.
+/// Measures a directory on the source, without reading any file contents. Fails if the directory has too many
+/// files to transfer. Dropping the future stops the work.
 pub async fn measure(dir: &Path, options: Options) -> Result<DirSize, Error> {
     let location = dir.to_path_buf();
     run_cancellable(move |check_cancelled| {
@@ -71,14 +72,16 @@ pub fn disk_space(dir: &Path) -> Result<DiskSpace, Error> {
     disk_space_of(&open_following_symlinks(dir, "target")?)
 }
 
-/// Returns the id of the mount that a directory is on. `rename(2)` works only within one mount, even if two mounts share a file system.
+/// Returns the id of the mount that a directory is on. `rename(2)` works only within one mount, even if two
+/// mounts share a file system.
 pub fn mount_id(dir: &Path) -> Result<u64, Error> {
     let dir = open_following_symlinks(dir, "node")?;
     let stat = rustix::fs::statx(dir.root(), "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
     Ok(stat.map_err(dir.error("look at", b""))?.stx_mnt_id)
 }
 
-/// Opens a directory, following symbolic links in its own path. This is safe for measuring, which neither exposes nor changes data.
+/// Opens a directory, following symbolic links in its own path. This is safe for measuring, which neither
+/// exposes nor changes data.
 fn open_following_symlinks(dir: &Path, side: &'static str) -> Result<RootDir, Error> {
     // If the path cannot be resolved, opening it gives the error.
     RootDir::open(dir.canonicalize().as_deref().unwrap_or(dir), side)

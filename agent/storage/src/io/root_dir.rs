@@ -1,6 +1,9 @@
-//! Opens files inside a root directory without ever escaping it, even if another program modifies the directory concurrently.
+//! Opens files inside a root directory without ever escaping it, even if another program modifies the
+//! directory concurrently.
 //!
-//! Every path is resolved with `openat2`, which rejects symbolic links and mount points along the way. The result is an `O_PATH` handle, which neither opens a device nor blocks on a FIFO. Only a handle that is known to be a regular file or a directory is actually opened.
+//! Every path is resolved with `openat2`, which rejects symbolic links and mount points along the way. The
+//! result is an `O_PATH` handle, which neither opens a device nor blocks on a FIFO. Only a handle that is
+//! known to be a regular file or a directory is actually opened.
 
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -29,7 +32,8 @@ pub struct RootDir {
 }
 
 impl RootDir {
-    /// Fails if `location` contains a symbolic link. Otherwise, anyone who can write to a parent could redirect it to any directory of the host.
+    /// Fails if `location` contains a symbolic link. Otherwise, anyone who can write to a parent could
+    /// redirect it to any directory of the host.
     pub fn open(location: &Path, side: &'static str) -> Result<Self, Error> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = fs::openat2(fs::CWD, location, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
@@ -66,7 +70,9 @@ impl RootDir {
         fs::fstatfs(&self.root).is_ok_and(|system| matches!(system.f_type as u32, EXT4 | XFS))
     }
 
-    /// Whether every write to a clean page updates the file's ctime, even a write through `mmap`. ext4, XFS and Btrfs do that in `page_mkwrite`. tmpfs does not, and ZFS, NFS and FUSE update the ctime later or never.
+    /// Whether every write to a clean page updates the file's ctime, even a write through `mmap`. ext4, XFS
+    /// and Btrfs do that in `page_mkwrite`. tmpfs does not, and ZFS, NFS and FUSE update the ctime later or
+    /// never.
     pub fn has_reliable_stamps(&self) -> bool {
         fs::fstatfs(&self.root).is_ok_and(|system| matches!(system.f_type as u32, EXT4 | XFS | BTRFS))
     }
@@ -90,7 +96,8 @@ pub fn resolve_beneath(directory: BorrowedFd<'_>, path: &[u8]) -> Result<Handle>
     fs::openat2(directory, path, flags, Mode::empty(), resolve).map(Handle)
 }
 
-/// Maps errors caused by concurrent changes to the directory to `None`. `EAGAIN` means that another program holds a lease on the file.
+/// Maps errors caused by concurrent changes to the directory to `None`. `EAGAIN` means that another program
+/// holds a lease on the file.
 pub fn none_if_changed<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -121,7 +128,8 @@ impl AsFd for Handle {
 }
 
 impl Handle {
-    /// Returns a path for system calls that do not accept an `O_PATH` handle. The path refers to exactly this file, even if it is a symbolic link.
+    /// Returns a path for system calls that do not accept an `O_PATH` handle. The path refers to exactly this
+    /// file, even if it is a symbolic link.
     pub fn proc_path(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
     }
@@ -131,7 +139,8 @@ impl Handle {
         self.stat_child(b"")
     }
 
-    /// Returns the metadata of a file in this directory. `name` must be a single component of a valid path, or empty.
+    /// Returns the metadata of a file in this directory. `name` must be a single component of a valid path,
+    /// or empty.
     pub fn stat_child(&self, name: &[u8]) -> Result<Entry> {
         let stat = fs::statx(
             self,
@@ -176,7 +185,8 @@ impl Handle {
         if is_same { Ok(self) } else { Err(Errno::STALE) }
     }
 
-    /// Opens a regular file or a directory. Fails with `EINVAL` for other kinds. Reading does not update the access time.
+    /// Opens a regular file or a directory. Fails with `EINVAL` for other kinds. Reading does not update the
+    /// access time.
     pub fn open(&self, access: OFlags) -> Result<File> {
         let kind = self.stat()?.kind;
         if !kind.is_file() && !kind.is_directory() {

@@ -34,7 +34,8 @@ pub fn scan(
     Ok((tree, omitted))
 }
 
-/// Calls `visit` once for each path, with each directory before its contents. Mount points are neither visited nor entered. Fails if a list of all entries would take more than `memory` bytes.
+/// Calls `visit` once for each path, with each directory before its contents. Mount points are neither
+/// visited nor entered. Fails if a list of all entries would take more than `memory` bytes.
 pub fn walk(
     dir: &RootDir,
     memory: u64,

@@ -1,7 +1,9 @@
-//! Uses the kernel's tracer to find out which parts of large files on ext4 and XFS are written, so that a pass does not have to read the whole files. `core/write_trace.rs` explains the events.
+//! Uses the kernel's tracer to find out which parts of large files on ext4 and XFS are written, so that a
+//! pass does not have to read the whole files. `core/write_trace.rs` explains the events.
 //!
-//! The events come from an instance of the kernel's tracer (Documentation/trace/ftrace.rst), which all sessions of a process share. The
-//! kernel filters them by inode. Without the tracer, or if its self-test fails, passes read whole files.
+//! The events come from an instance of the kernel's tracer (Documentation/trace/ftrace.rst), which all
+//! sessions of a process share. The kernel filters them by inode. Without the tracer, or if its self-test
+//! fails, passes read whole files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -32,7 +34,8 @@ const INSTANCE_PREFIX: &str = "skep-";
 const BUFFER_KIB: (usize, usize) = (8192, 512);
 /// How often the trace buffers are drained.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The max number of watched inodes. A kernel filter must be shorter than 4,096 bytes, and each inode takes up to 20 bytes on a 4 PiB disk.
+/// The max number of watched inodes. A kernel filter must be shorter than 4,096 bytes, and each inode takes
+/// up to 20 bytes on a 4 PiB disk.
 const MAX_INODES: usize = 200;
 /// If the pipe is still not empty after this many reads, events are arriving faster than they can be read.
 const MAX_READS: usize = 20_000;
@@ -67,7 +70,8 @@ impl Watch {
         watch.self_test(dir).map(|()| watch)
     }
 
-    /// Replaces the set of watched inodes. If the filter cannot hold all of them, the first ones are preferred.
+    /// Replaces the set of watched inodes. If the filter cannot hold all of them, the first ones are
+    /// preferred.
     pub fn set_inodes(&self, inodes: &[u64]) -> io::Result<()> {
         let mut tracer = self.tracer.lock();
         let mut old = tracer.watches.remove(&self.id).unwrap_or_default();
@@ -82,7 +86,8 @@ impl Watch {
         tracer.set_filter()
     }
 
-    /// Returns the changes since the last call with `reset`. After such a call, the caller must sync the file system, and then read these blocks.
+    /// Returns the changes since the last call with `reset`. After such a call, the caller must sync the file
+    /// system, and then read these blocks.
     pub fn changes(&self, reset: bool) -> Changes {
         let mut tracer = self.tracer.lock();
         tracer.read_events();
@@ -98,7 +103,8 @@ impl Watch {
         files.map(take).collect()
     }
 
-    /// Checks that this kernel reports a buffered write, a direct write, a punched hole and a truncation as expected.
+    /// Checks that this kernel reports a buffered write, a direct write, a punched hole and a truncation as
+    /// expected.
     fn self_test(&self, dir: &RootDir) -> io::Result<()> {
         let buffer = vec![1; 8192];
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
@@ -114,7 +120,8 @@ impl Watch {
             .iter()
             .map(|file| Ok(file.metadata()?.ino()))
             .collect::<io::Result<Vec<u64>>>()?;
-        // Write the page first to test an overwrite. Databases overwrite their pages, and the kernel may use a fast path for that.
+        // Write the page first to test an overwrite. Databases overwrite their pages, and the kernel may use
+        // a fast path for that.
         files[1].write_all_at(page, 0)?;
         self.set_inodes(&inodes)?;
         files.iter().try_for_each(|file| file.write_all_at(page, 0))?;
@@ -145,7 +152,8 @@ impl Drop for Watch {
     fn drop(&mut self) {
         let mut tracer = self.tracer.lock();
         tracer.watches.remove(&self.id);
-        // The error is ignored: the old filter only lets unneeded events through, and the next change of a watch reports the error.
+        // The error is ignored: the old filter only lets unneeded events through, and the next change of a
+        // watch reports the error.
         drop(tracer.set_filter());
     }
 }
@@ -169,7 +177,8 @@ fn shared_tracer() -> io::Result<Arc<Mutex<Tracer>>> {
 }
 
 struct Tracer {
-    /// The trace pipe. The instance cannot be removed while it is open, so it is closed before `instance` is dropped.
+    /// The trace pipe. The instance cannot be removed while it is open, so it is closed before `instance` is
+    /// dropped.
     pipe: File,
     instance: Instance,
     /// Each event's directory, and the part of its filter that does not depend on the inodes.
@@ -193,7 +202,8 @@ impl Tracer {
             .custom_flags(nix::libc::O_NONBLOCK)
             .open(file("trace_pipe"))?;
         instance.instances.unlock()?;
-        // A new instance inherits the options of the host's tracer. Turning off the context keeps a process from forging a line through its name.
+        // A new instance inherits the options of the host's tracer. Turning off the context keeps a process
+        // from forging a line through its name.
         for option in [
             "context-info",
             "raw",
@@ -287,13 +297,15 @@ impl Tracer {
         self.record(Event::Lost);
     }
 
-    /// Whether tracing is still on. The kernel turns all tracers off after an oops, and an administrator can do the same.
+    /// Whether tracing is still on. The kernel turns all tracers off after an oops, and an administrator can
+    /// do the same.
     fn is_tracing(&self) -> bool {
         let is_on = || fs::read(self.instance.path.join("tracing_on")).is_ok_and(|text| text == b"1\n");
         self.filtered.is_some() && is_on()
     }
 
-    /// Detects whether another program has disabled the events. The next change of a watch enables them again.
+    /// Detects whether another program has disabled the events. The next change of a watch enables them
+    /// again.
     fn check_events(&mut self) {
         let is_on =
             |(event, _): &(PathBuf, _)| fs::read(event.join("enable")).is_ok_and(|text| text == b"1\n");
@@ -320,10 +332,12 @@ impl Tracer {
     }
 }
 
-/// An instance of the kernel's tracer. If the process is killed, the instance remains until the next process creates one.
+/// An instance of the kernel's tracer. If the process is killed, the instance remains until the next process
+/// creates one.
 struct Instance {
     path: PathBuf,
-    /// The `instances` directory. It stays locked until the pipe is open, so that no other process removes the instance as unused.
+    /// The `instances` directory. It stays locked until the pipe is open, so that no other process removes
+    /// the instance as unused.
     instances: File,
 }
 
@@ -356,7 +370,8 @@ impl Drop for Instance {
     }
 }
 
-/// Opens the `instances` directory. If the host has not mounted tracefs, a thread mounts it in a private namespace. The open directory keeps that mount usable.
+/// Opens the `instances` directory. If the host has not mounted tracefs, a thread mounts it in a private
+/// namespace. The open directory keeps that mount usable.
 fn open_instances() -> io::Result<File> {
     let open = || File::open(Path::new(TRACEFS).join("instances"));
     let mount_and_open = move || {

@@ -15,7 +15,8 @@ use crate::io::connection::CancelCheck;
 use crate::io::disk_usage::disk_space_of;
 use crate::io::root_dir::{Handle, RootDir, create_file};
 
-/// Up to this many changed files are synced individually. `syncfs` also waits for the data of all other programs, which can be slow.
+/// Up to this many changed files are synced individually. `syncfs` also waits for the data of all other
+/// programs, which can be slow.
 const MAX_SINGLE_SYNCS: usize = 128;
 /// The free space is checked again after this many bytes. A new name counts as one disk block.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
@@ -29,7 +30,8 @@ pub struct Target<'a> {
     allowance: u64,
     /// The file that was written last.
     open: Option<(Vec<u8>, File)>,
-    /// The paths that have changed since the last sync. `None` means all paths, including any that an earlier session left unsynced.
+    /// The paths that have changed since the last sync. `None` means all paths, including any that an earlier
+    /// session left unsynced.
     unsynced: Option<BTreeSet<Vec<u8>>>,
 }
 
@@ -91,7 +93,8 @@ impl<'a> Target<'a> {
             }
             Body::Attributes(desired) => {
                 let handle = self.dir.resolve(path).map_err(self.dir.error("open", path))?;
-                // `ENOSPC` here does not mean a full disk: ext4 has only one block for a file's extended attributes.
+                // `ENOSPC` here does not mean a full disk: ext4 has only one block for a file's extended
+                // attributes.
                 attributes::write(&handle, &desired)
                     .map_err(|(action, errno)| self.dir.error(action, path)(errno))
             }

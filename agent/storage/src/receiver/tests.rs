@@ -10,7 +10,8 @@ use crate::core::entry::Kind;
 use crate::core::wire::{self, Attributes, Body, Write};
 use crate::options::Options;
 
-/// Sends the changes after a symbolic link `up` to the parent and one named `link` to a file there. Returns the receiver's error.
+/// Sends the changes after a symbolic link `up` to the parent and one named `link` to a file there. Returns
+/// the receiver's error.
 async fn attack(changes: Vec<(&str, Body)>) -> String {
     let base = tempfile::tempdir().unwrap();
     let folder = base.path().join("folder");

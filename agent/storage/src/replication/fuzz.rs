@@ -1,5 +1,6 @@
-//! Fuzzes the standby. An input is the frames of one session, because any node of the swarm may be a hostile source. The frames go
-//! through the decoder and the store on the fuzzer's own thread, where panics and memory are measured.
+//! Fuzzes the standby. An input is the frames of one session, because any node of the swarm may be a hostile
+//! source. The frames go through the decoder and the store on the fuzzer's own thread, where panics and
+//! memory are measured.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

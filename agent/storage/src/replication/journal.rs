@@ -1,6 +1,8 @@
-//! A journal of changes to the file contents of a standby copy. Each entry is a frame of the wire format, with the file's id as the path.
+//! A journal of changes to the file contents of a standby copy. Each entry is a frame of the wire format,
+//! with the file's id as the path.
 //!
-//! Replaying a journal is idempotent, so it can be repeated after a crash. Each byte ends up with the value of its last change, and bytes without a change are never touched.
+//! Replaying a journal is idempotent, so it can be repeated after a crash. Each byte ends up with the value
+//! of its last change, and bytes without a change are never touched.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Read, Write as _};

@@ -149,7 +149,8 @@ pub fn file_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Er
     }
 }
 
-/// Removes a file or a directory, if it exists. The removal is not synced: after a power loss, the next session repeats it.
+/// Removes a file or a directory, if it exists. The removal is not synced: after a power loss, the next
+/// session repeats it.
 pub fn remove(path: &Path) -> Result<(), Error> {
     let removed = match std::fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::IsADirectory => remove_tree(path),

@@ -1,8 +1,10 @@
 //! The source's side of a replication session. Each round has these steps:
 //!
 //! 1. [`Replicator::catch_up`] sends the changes while the programs run.
-//! 2. [`Replicator::capture`] captures the last changes while the programs are frozen. It never waits for the network.
-//! 3. [`Replicator::end_round`] sends these changes and the checksums of changed files, and commits a recovery point on the target.
+//! 2. [`Replicator::capture`] captures the last changes while the programs are frozen. It never waits for the
+//!    network.
+//! 3. [`Replicator::end_round`] sends these changes and the checksums of changed files, and commits a
+//!    recovery point on the target.
 
 use std::path::PathBuf;
 
@@ -18,9 +20,11 @@ use crate::sender::PassStats;
 use crate::sender::driver::Driver;
 use crate::sender::pass::{Mode, Session, expect_response};
 
-/// Replicates directories to [`cork`](super::hold) on another node. It may be idle for any length of time between rounds.
+/// Replicates directories to [`cork`](super::hold) on another node. It may be idle for any length of time
+/// between rounds.
 ///
-/// A replicator cannot be used again after an error, or after one of its futures was dropped. It never modifies the directories.
+/// A replicator cannot be used again after an error, or after one of its futures was dropped. It never
+/// modifies the directories.
 pub struct Replicator(Driver<SessionGroup>);
 
 struct SessionGroup {
@@ -30,7 +34,8 @@ struct SessionGroup {
 }
 
 impl Replicator {
-    /// Connects to the target, and waits until the target has listed and hashed its data. No path may contain a symbolic link.
+    /// Connects to the target, and waits until the target has listed and hashed its data. No path may contain
+    /// a symbolic link.
     pub async fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         dirs: Vec<PathBuf>,
@@ -51,15 +56,18 @@ impl Replicator {
         Ok(Self(driver))
     }
 
-    /// Repeats passes as long as they get significantly shorter. Returns the last pass, and whether the target's newest recovery point is still current. If so, the round needs no [`Replicator::capture`].
+    /// Repeats passes as long as they get significantly shorter. Returns the last pass, and whether the
+    /// target's newest recovery point is still current. If so, the round needs no [`Replicator::capture`].
     pub async fn catch_up(&mut self) -> Result<(PassStats, bool), Error> {
         let pass = self.0.catch_up(SessionGroup::live_pass).await?;
         Ok((pass, self.0.run(|all, _| Ok(all.is_current)).await?))
     }
 
-    /// Captures the last changes. They form a recovery point if no program wrote meanwhile. Otherwise, the inner result is an error.
+    /// Captures the last changes. They form a recovery point if no program wrote meanwhile. Otherwise, the
+    /// inner result is an error.
     ///
-    /// This reads the recently written data. If there is a lot of it and the file system supports reflinks, it takes a reflink instead.
+    /// This reads the recently written data. If there is a lot of it and the file system supports reflinks,
+    /// it takes a reflink instead.
     pub async fn capture(&mut self) -> Result<Result<PassStats, Error>, Error> {
         let capture = |all: &mut SessionGroup, conn: &Connection| {
             conn.cork();
@@ -72,7 +80,8 @@ impl Replicator {
         self.0.run(capture).await
     }
 
-    /// Sends the captured changes. With a `commit`, returns when the target has that recovery point on disk. Without one, the target keeps its last recovery point.
+    /// Sends the captured changes. With a `commit`, returns when the target has that recovery point on disk.
+    /// Without one, the target keeps its last recovery point.
     pub async fn end_round(&mut self, commit: Option<Commit>) -> Result<(), Error> {
         let end = move |all: &mut SessionGroup, conn: &Connection| {
             conn.uncork()?;

@@ -1,4 +1,5 @@
-//! The target's side of a replication session: lists the standby copy's contents, then passes the source's changes to the store.
+//! The target's side of a replication session: lists the standby copy's contents, then passes the source's
+//! changes to the store.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,14 +19,18 @@ use crate::io::root_dir::RootDir;
 use crate::options::Options;
 use crate::receiver::{lock, send_hashes};
 
-/// Reads the status of the standby copy in `location`. A missing directory counts as an empty copy. This function blocks.
+/// Reads the status of the standby copy in `location`. A missing directory counts as an empty copy. This
+/// function blocks.
 pub fn read_status(location: &Path) -> Result<StandbyStatus, Error> {
     Ok(Layout(location.to_path_buf()).head()?.status)
 }
 
-/// Maintains a standby copy of the directories that a [`Replicator`](super::Replicator) sends, until the session fails. `dirs` is the number of directories. Returns the error that ended the session.
+/// Maintains a standby copy of the directories that a [`Replicator`](super::Replicator) sends, until the
+/// session fails. `dirs` is the number of directories. Returns the error that ended the session.
 ///
-/// `location` must exist, must have no symbolic link in its path, and must not be used for anything else. Even after a power loss, it contains the last recovery point that was confirmed to the source, or a later one.
+/// `location` must exist, must have no symbolic link in its path, and must not be used for anything else.
+/// Even after a power loss, it contains the last recovery point that was confirmed to the source, or a later
+/// one.
 pub async fn run_standby(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     location: &Path,
@@ -105,7 +110,8 @@ pub fn handle_message(
     Ok(())
 }
 
-/// Sends the names and hashes of one directory to the source. The hashes are computed from the files themselves, so the source also repairs any damage.
+/// Sends the names and hashes of one directory to the source. The hashes are computed from the files
+/// themselves, so the source also repairs any damage.
 fn send_listing(index: &Index, dir: usize, files: &RootDir, conn: &Connection) -> Result<(), Error> {
     let mut numbers = BTreeMap::new();
     let mut contents = Vec::new();

@@ -1,6 +1,9 @@
 //! Collects the source's changes on the target, and commits them atomically.
 //!
-//! The newest state is never modified before the next state is complete. Writes to its files go to a redo journal. New files are written directly, because no state refers to them yet. A commit first saves the bytes that it will overwrite, then replaces the head, and then applies the journal. After a crash, `store/repair.rs` replays the journal, or drops it.
+//! The newest state is never modified before the next state is complete. Writes to its files go to a redo
+//! journal. New files are written directly, because no state refers to them yet. A commit first saves the
+//! bytes that it will overwrite, then replaces the head, and then applies the journal. After a crash,
+//! `store/repair.rs` replays the journal, or drops it.
 
 mod history;
 pub mod repair;
@@ -44,7 +47,8 @@ pub struct Store<'a> {
     bytes: u64,
     last_id: Id,
     redo: Option<Journal>,
-    /// The disk space that replaying the journal may take. A run of zeros is small in the journal, but takes its full size in the file.
+    /// The disk space that replaying the journal may take. A run of zeros is small in the journal, but takes
+    /// its full size in the file.
     replay_bytes: u64,
     /// The parts of the newest state's files that the journal changes.
     overwritten: BTreeMap<Id, Vec<Range<u64>>>,
@@ -54,7 +58,8 @@ pub struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    /// Opens the store. `files` is the `files/` directory of a copy that `repair::prepare_for_writing` has prepared.
+    /// Opens the store. `files` is the `files/` directory of a copy that `repair::prepare_for_writing` has
+    /// prepared.
     pub fn open(
         layout: &'a Layout,
         files: &'a RootDir,
@@ -113,7 +118,8 @@ impl<'a> Store<'a> {
             Body::Attributes(attributes) => {
                 let (_, file) = self.index.find(&name)?;
                 let before = file.memory();
-                // Clone to drop spare capacity. A decoded message can have a lot of it, which the estimate would miss.
+                // Clone to drop spare capacity. A decoded message can have a lot of it, which the estimate
+                // would miss.
                 file.attributes = Some(attributes.clone());
                 let added = file.memory().saturating_sub(before);
                 self.account_memory(added)
@@ -177,7 +183,8 @@ impl<'a> Store<'a> {
         };
         redo.append(id, change)?;
         self.replay_bytes = self.replay_bytes.saturating_add(bytes.max(MIN_CHANGE_BYTES));
-        // The journal contains all the data that was appended to files, so the limit must follow the new size.
+        // The journal contains all the data that was appended to files, so the limit must follow the new
+        // size.
         let size = self.bytes.max(self.head.status.bytes);
         match redo.bytes > size.saturating_mul(2).saturating_add(self.options.max_backlog) {
             true => Err(Error::Backlog),
@@ -185,7 +192,8 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Fails if the file system cannot store a file of this size. If this were detected only when replaying the journal, the failure would be permanent.
+    /// Fails if the file system cannot store a file of this size. If this were detected only when replaying
+    /// the journal, the failure would be permanent.
     fn check_size(&self, id: Id, size: u64) -> Result<(), Error> {
         let path = content_path(id);
         let file = self
@@ -269,8 +277,9 @@ impl<'a> Store<'a> {
         Ok(head)
     }
 
-    /// Reserves disk space for the replay and for the undo journal. If only the replay fits, drops the history and returns `false`.
-    /// Otherwise a truncated file that is larger than the free space would block the copy forever.
+    /// Reserves disk space for the replay and for the undo journal. If only the replay fits, drops the
+    /// history and returns `false`. Otherwise a truncated file that is larger than the free space would block
+    /// the copy forever.
     fn reserve_commit(&mut self, undo_bytes: u64) -> Result<bool, Error> {
         let replay_bytes = std::mem::take(&mut self.replay_bytes);
         match self.reserve(replay_bytes.saturating_add(undo_bytes)) {
@@ -290,7 +299,8 @@ impl<'a> Store<'a> {
             .try_for_each(|id| remove(&self.layout.file(*id)))
     }
 
-    /// Ends a session. A partially received first copy is kept, so the next session does not have to send it again.
+    /// Ends a session. A partially received first copy is kept, so the next session does not have to send it
+    /// again.
     pub fn close(self) -> Result<(), Error> {
         // A commit that has failed may still have replaced the head.
         if self.layout.head()?.is_complete() {
@@ -307,7 +317,8 @@ impl<'a> Store<'a> {
         })
     }
 
-    /// Fails if writing `bytes` could reduce the free space below `keep_free`, even after dropping old history.
+    /// Fails if writing `bytes` could reduce the free space below `keep_free`, even after dropping old
+    /// history.
     fn reserve(&mut self, bytes: u64) -> Result<(), Error> {
         if self.allowance < bytes {
             let options = Options {

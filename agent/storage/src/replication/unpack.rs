@@ -1,4 +1,5 @@
-//! Restores a recovery point of a standby copy into real directories. With [`Options::may_link`], no data is written, but all of it is read once to verify the checksums.
+//! Restores a recovery point of a standby copy into real directories. With [`Options::may_link`], no data is
+//! written, but all of it is read once to verify the checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -27,10 +28,13 @@ use crate::receiver::lock;
 use crate::sender::driver::Driver;
 use crate::sender::pass::Session;
 
-/// Restores the last recovery point at or before `at` into the empty `dirs`, and returns when they are on disk. Dropping the future stops the work.
+/// Restores the last recovery point at or before `at` into the empty `dirs`, and returns when they are on
+/// disk. Dropping the future stops the work.
 ///
 /// # Errors
-/// Returns [`Error::NoRecoveryPoint`] if there is no recovery point at or before `at`. Returns [`Error::Damaged`] if a file has a wrong checksum. The directories are still complete in that case, so that a user can rescue the other files.
+/// Returns [`Error::NoRecoveryPoint`] if there is no recovery point at or before `at`. Returns
+/// [`Error::Damaged`] if a file has a wrong checksum. The directories are still complete in that case, so
+/// that a user can rescue the other files.
 pub async fn unpack(location: &Path, at: i64, dirs: Vec<PathBuf>, options: Options) -> Result<(), Error> {
     let layout = Layout(location.to_path_buf());
     run_cancellable(move |check_cancelled| {
@@ -47,7 +51,8 @@ pub async fn unpack(location: &Path, at: i64, dirs: Vec<PathBuf>, options: Optio
     .await
 }
 
-/// Sends the directory with this number, as of the last recovery point at or before `at`, to [`receive`](crate::receive) on the source.
+/// Sends the directory with this number, as of the last recovery point at or before `at`, to
+/// [`receive`](crate::receive) on the source.
 pub async fn send_back(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     location: &Path,
@@ -84,7 +89,8 @@ pub async fn send_back(
         .await
 }
 
-/// Restores each directory, given by its number and its destination path. The caller must have locked the copy.
+/// Restores each directory, given by its number and its destination path. The caller must have locked the
+/// copy.
 fn restore_all(
     layout: &Layout,
     at: i64,

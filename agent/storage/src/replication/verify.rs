@@ -1,4 +1,5 @@
-//! Compares unpacked files with the checksums that the source has sent, so that damage on the standby's disk is never served.
+//! Compares unpacked files with the checksums that the source has sent, so that damage on the standby's disk
+//! is never served.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,7 +15,8 @@ use crate::io::content::{self, Chunk};
 use crate::io::root_dir::RootDir;
 use crate::io::threads;
 
-/// Reads all files in `location`, which contains the restored directory with this number. Fails with [`Error::Damaged`] if any checksum differs.
+/// Reads all files in `location`, which contains the restored directory with this number. Fails with
+/// [`Error::Damaged`] if any checksum differs.
 pub fn verify(
     index: &Index,
     number: usize,

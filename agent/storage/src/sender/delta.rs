@@ -1,4 +1,5 @@
-//! Finds the part of a directory that has changed since the last pass. The programs are stopped or frozen meanwhile, so an unchanged file must cost no more than a check of its timestamps.
+//! Finds the part of a directory that has changed since the last pass. The programs are stopped or frozen
+//! meanwhile, so an unchanged file must cost no more than a check of its timestamps.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -64,7 +65,8 @@ pub fn scan(
     })
 }
 
-/// Returns the additional names that `arrange` needs: hard links of changed files, names that the temporary directory must avoid, and directories whose timestamps may change on the target.
+/// Returns the additional names that `arrange` needs: hard links of changed files, names that the temporary
+/// directory must avoid, and directories whose timestamps may change on the target.
 fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTreeSet<Vec<u8>> {
     let mut is_changed = vec![false; replica.files.len()];
     for number in old.iter().filter_map(|path| replica.names.get(path)) {
@@ -101,13 +103,15 @@ pub fn barrier() -> Option<Time> {
     None
 }
 
-/// Whether all changes were made before the [`barrier`]. If so, the scan shows the directory as it was at the barrier, regardless of later writes. Timestamps in whole seconds cannot prove that.
+/// Whether all changes were made before the [`barrier`]. If so, the scan shows the directory as it was at the
+/// barrier, regardless of later writes. Timestamps in whole seconds cannot prove that.
 pub fn is_older(tree: &Tree, barrier: Time) -> bool {
     tree.values()
         .all(|entry| entry.stamp.changed.nanos != 0 && entry.stamp.changed <= barrier)
 }
 
-/// Fails if the directory has changed since [`scan`]. `rest` is the replica without the delta. A new or removed name shows up in the stamp of its directory.
+/// Fails if the directory has changed since [`scan`]. `rest` is the replica without the delta. A new or
+/// removed name shows up in the stamp of its directory.
 pub fn check_unchanged(dir: &RootDir, rest: Option<&Replica>, tree: &Tree) -> Result<(), Error> {
     let unchanged = rest
         .into_iter()

@@ -1,14 +1,17 @@
 //! One pass: scans the source, and sends names, then contents, then attributes.
 //!
-//! A pass skips a file only if the file is *settled*: an earlier pass has read it, and any later write would have changed its ctime.
-//! Two kinds of writes leave the ctime as it is:
+//! A pass skips a file only if the file is *settled*: an earlier pass has read it, and any later write would
+//! have changed its ctime. Two kinds of writes leave the ctime as it is:
 //!
-//! - A write in the same tick of the clock as the previous write. So a file settles only if its ctime is older than
-//!   [`Options::settle`] when the pass begins.
-//! - A write through `mmap` to a page that is dirty already. So a pass begins with `syncfs`. That write-protects all dirty pages, and
-//!   the next write to any of them faults and sets the ctime. On file systems without this behaviour, no file ever settles.
+//! - A write in the same tick of the clock as the previous write. So a file settles only if its ctime is
+//!   older than [`Options::settle`] when the pass begins.
+//! - A write through `mmap` to a page that is dirty already. So a pass begins with `syncfs`. That
+//!   write-protects all dirty pages, and the next write to any of them faults and sets the ctime. On file
+//!   systems without this behaviour, no file ever settles.
 //!
-//! For a large file on ext4, a pass reads only the parts that the kernel has reported as written (`tracking.rs`). While the programs are stopped or frozen, a pass lists only the directories that have changed (`delta.rs`).
+//! For a large file on ext4, a pass reads only the parts that the kernel has reported as written
+//! (`tracking.rs`). While the programs are stopped or frozen, a pass lists only the directories that have
+//! changed (`delta.rs`).
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -51,7 +54,8 @@ pub enum Mode {
     Live,
     /// The programs are stopped, so any change is an error.
     Stopped,
-    /// Like `Stopped`, but the programs are only frozen. [`Session::send_snapshots`] sends the contents of large files afterwards.
+    /// Like `Stopped`, but the programs are only frozen. [`Session::send_snapshots`] sends the contents of
+    /// large files afterwards.
     Frozen,
 }
 
@@ -190,7 +194,8 @@ impl Session {
             conn,
             progress: &self.progress,
             is_last: true,
-            // A write after the scan shows in the file's timestamp. A write before the scan shows in these changes.
+            // A write after the scan shows in the file's timestamp. A write before the scan shows in these
+            // changes.
             changes: &self.tracking.changes(dir),
         };
         let may_wait = mode == Mode::Frozen && dir.has_reliable_stamps();

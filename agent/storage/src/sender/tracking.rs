@@ -23,7 +23,8 @@ pub struct WriteTracker {
 }
 
 impl WriteTracker {
-    /// Whether an extra scan is needed first, so that the large files are already watched when the next pass reads them.
+    /// Whether an extra scan is needed first, so that the large files are already watched when the next pass
+    /// reads them.
     pub fn needs_scan(&self, dir: &RootDir) -> bool {
         self.inodes.is_none() && dir.can_be_traced()
     }
@@ -56,7 +57,8 @@ impl WriteTracker {
             .unwrap_or_default()
     }
 
-    /// Returns the changes without resetting them, for a pass that does not sync. The pages stay dirty, so the next pass has to read them again.
+    /// Returns the changes without resetting them, for a pass that does not sync. The pages stay dirty, so
+    /// the next pass has to read them again.
     pub fn changes(&self, dir: &RootDir) -> Changes {
         self.watch
             .as_ref()

@@ -24,12 +24,14 @@ use crate::io::{attributes, threads};
 
 /// Smaller files are read directly, which is faster than taking a snapshot.
 const MIN_BYTES_FOR_SNAPSHOT: u64 = 1 << 20;
-/// Fewer changed bytes than this are read directly. That is faster than a snapshot, which first writes the file's dirty pages to disk.
+/// Fewer changed bytes than this are read directly. That is faster than a snapshot, which first writes the
+/// file's dirty pages to disk.
 const MIN_CHANGED_FOR_SNAPSHOT: u64 = 16 << 20;
 /// The number of snapshots is limited, because each one is an open file.
 const MAX_SNAPSHOTS: usize = 256;
 
-/// A file is read completely again this long after it was first read partially. This repairs anything that the kernel's trace has missed.
+/// A file is read completely again this long after it was first read partially. This repairs anything that
+/// the kernel's trace has missed.
 const FULL_READ_INTERVAL: Duration = Duration::from_secs(3600);
 /// A file that has grown by more spans than this is read completely, which skips holes faster.
 const MAX_NEW_SPANS: u64 = 1 << 16;
@@ -65,9 +67,11 @@ pub struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Sends the differences, and returns the number of bytes read. Files that were read completely, and whose ctime is before `settled_before`, become settled.
+    /// Sends the differences, and returns the number of bytes read. Files that were read completely, and
+    /// whose ctime is before `settled_before`, become settled.
     ///
-    /// If `snapshots` is given and the file system supports reflinks, large files are added to that list instead of being read.
+    /// If `snapshots` is given and the file system supports reflinks, large files are added to that list
+    /// instead of being read.
     pub fn send(
         &self,
         replica: &mut Replica,
@@ -94,7 +98,8 @@ impl Transfer<'_> {
                     && is_large
                     && list.len() < MAX_SNAPSHOTS
                 {
-                    // Without a snapshot, the file is read now. That also reports an error of the file itself.
+                    // Without a snapshot, the file is read now. That also reports an error of the file
+                    // itself.
                     if let Ok(file) = content::snapshot(self.dir, path, entry) {
                         let path = path.to_vec();
                         let entry = Entry::clone(entry);
@@ -134,13 +139,15 @@ impl Transfer<'_> {
         Ok(to_read)
     }
 
-    /// Returns the blocks that the pass has to read, or `None` for the whole file. Also records whether the next pass may rely on the trace.
+    /// Returns the blocks that the pass has to read, or `None` for the whole file. Also records whether the
+    /// next pass may rely on the trace.
     fn changed_blocks(&self, file: &mut File, entry: &Entry) -> Option<BlockBitmap> {
         let inode = entry.stamp.inode;
         let size = entry.stamp.size;
         let watched = self.changes.get(&inode.number);
         let was_tracked = file.tracked == Some(inode);
-        // A pass without a sync leaves pages that were dirtied before the watch began. The kernel would not report writes to these pages.
+        // A pass without a sync leaves pages that were dirtied before the watch began. The kernel would not
+        // report writes to these pages.
         file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
         let since = file.partly_read_since.take();
         let is_due = !self.is_last && since.is_some_and(|since| now() - since >= FULL_READ_INTERVAL);

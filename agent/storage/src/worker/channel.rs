@@ -19,7 +19,8 @@ use crate::error::Error;
 use crate::options::Options;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
-/// How long threads get to stop after the parent is gone. The limit is needed because a thread can hang on a dead disk.
+/// How long threads get to stop after the parent is gone. The limit is needed because a thread can hang on a
+/// dead disk.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Extra bytes for thread stacks and the allocator's unused arenas, which `RLIMIT_DATA` also counts.
 const RESERVED_MEMORY: u64 = 2 << 30;
@@ -82,7 +83,8 @@ impl Channel {
 /// error. The process exits at most 10 s after this function returns.
 ///
 /// # Errors
-/// Fails if the limits cannot be set, or if the process was not started by [`Process::spawn`](super::Process::spawn).
+/// Fails if the limits cannot be set, or if the process was not started by
+/// [`Process::spawn`](super::Process::spawn).
 pub async fn serve(handler: impl AsyncFnOnce(&mut Channel) -> Result<(), Error>) -> io::Result<()> {
     set_limits()?;
     serve_on(inherited_socket(io::stdin())?, handler).await;

@@ -19,7 +19,8 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + 'static> Stream for T {}
 
-/// Starts workers. The function returns the command for a program that calls [`serve_transfer`](super::serve_transfer).
+/// Starts workers. The function returns the command for a program that calls
+/// [`serve_transfer`](super::serve_transfer).
 #[derive(Clone, Copy)]
 pub struct Launcher(pub fn() -> Command);
 

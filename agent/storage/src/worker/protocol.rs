@@ -53,7 +53,8 @@ pub enum ReplicatorRequest {
     EndRound(Option<Commit>),
 }
 
-/// A successful step of a request. Each line from a worker is a `Result` of this type and [`Error`](crate::Error).
+/// A successful step of a request. Each line from a worker is a `Result` of this type and
+/// [`Error`](crate::Error).
 #[derive(Serialize, Deserialize)]
 pub enum Response<T, P> {
     Progress(P),

@@ -1,4 +1,5 @@
-//! Stores folders in a repository, and lets Skep and restic fetch them again. No failure leaves a backup that lacks a file.
+//! Stores folders in a repository, and lets Skep and restic fetch them again. No failure leaves a backup that
+//! lacks a file.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -66,7 +67,8 @@ fn dirs(folder: &Path) -> [VolumeDir; 1] {
     [VolumeDir { volume, dir: folder }]
 }
 
-/// This is a single test, because the library's pool of threads stays in the mount namespace of the first test that uses it.
+/// This is a single test, because the library's pool of threads stays in the mount namespace of the first
+/// test that uses it.
 #[test]
 fn backups_are_complete_or_missing() {
     let fixture = Fixture::new(Disk::new(EXT4));

@@ -15,7 +15,8 @@ pub const XFS: &str = "mkfs.xfs -q";
 pub const BTRFS: &str = "mkfs.btrfs -q";
 
 pub struct Disk {
-    /// A shared lock, or an exclusive one if the test must run alone. A file lock also works between the processes of nextest.
+    /// A shared lock, or an exclusive one if the test must run alone. A file lock also works between the
+    /// processes of nextest.
     _lock: File,
     base: TempDir,
     pub source: PathBuf,
@@ -60,7 +61,8 @@ impl Disk {
         }
     }
 
-    /// The target folder as a power cut would leave it: a copy of the disk, without what only the page cache has.
+    /// The target folder as a power cut would leave it: a copy of the disk, without what only the page cache
+    /// has.
     pub fn target_after_power_cut(&self) -> PathBuf {
         sh(
             self.base.path(),

@@ -45,7 +45,8 @@ async fn an_idle_sender_notices_that_the_receiver_is_gone() {
 #[tokio::test]
 async fn a_write_during_the_last_pass_fails_it() {
     let disk = Disk::new(EXT4);
-    // The pass cannot end before the write: the data does not fit into the queues, and only this thread empties them.
+    // The pass cannot end before the write: the data does not fit into the queues, and only this thread
+    // empties them.
     sh(&disk.source, "head -c 60M /dev/urandom > large; echo 1 > small");
     let session = Session::start(&disk).await;
     let mut progress = session.progress.clone();

@@ -65,7 +65,8 @@ async fn renamed_and_replaced_files_do_not_travel_again() {
     disk.assert_copied();
 }
 
-/// The program writes twice to one mapped page. Only its first write faults, unless the page was written back between them.
+/// The program writes twice to one mapped page. Only its first write faults, unless the page was written back
+/// between them.
 async fn write_through_mmap(disk: &Disk) {
     let program = "import mmap, sys
 file = open('mapped', 'r+b')

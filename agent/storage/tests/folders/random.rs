@@ -1,4 +1,5 @@
-//! Random changes between and during passes, with broken connections and damage to the target. The last pass must repair everything.
+//! Random changes between and during passes, with broken connections and damage to the target. The last pass
+//! must repair everything.
 
 use std::cell::Cell;
 use std::fs::{self, File, Permissions};
@@ -172,8 +173,8 @@ fn the_last_pass_makes_the_target_identical() {
     });
 }
 
-/// Runs a test with random input. Every run has the same input, so that a new failure comes from a change of the code. `PROPTEST_CASES`
-/// replaces the number of cases, and makes new input for each run.
+/// Runs a test with random input. Every run has the same input, so that a new failure comes from a change of
+/// the code. `PROPTEST_CASES` replaces the number of cases, and makes new input for each run.
 pub fn check<S: Strategy>(cases: u32, strategy: &S, test: impl AsyncFn(S::Value)) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,4 +1,5 @@
-//! A standby always has one consistent snapshot and its earlier recovery points, after random changes, broken connections, power cuts and full disks.
+//! A standby always has one consistent snapshot and its earlier recovery points, after random changes, broken
+//! connections, power cuts and full disks.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! On ext4 and XFS, a pass reads only the parts of a large file that the kernel has reported. No way to write to a file may get past that.
+//! On ext4 and XFS, a pass reads only the parts of a large file that the kernel has reported. No way to write
+//! to a file may get past that.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -15,10 +16,12 @@ use crate::session::Session;
 
 const MIB: u64 = 1 << 20;
 
-/// A session after which the target has the file `table`. Most of that file is a hole, which keeps the test short.
+/// A session after which the target has the file `table`. Most of that file is a hole, which keeps the test
+/// short.
 ///
-/// The trace does not tell disks apart, and tests run side by side. So each test skips another number of inodes first. The skipped inodes
-/// stay in use. Otherwise the files of the tracer's self-test would get them, and the writes of other tests would fail that self-test.
+/// The trace does not tell disks apart, and tests run side by side. So each test skips another number of
+/// inodes first. The skipped inodes stay in use. Otherwise the files of the tracer's self-test would get
+/// them, and the writes of other tests would fail that self-test.
 async fn start(disk: &Disk, skipped: u32) -> (Session, File) {
     sh(
         &disk.source,
@@ -87,7 +90,8 @@ async fn writes_during_passes_are_not_missed() {
     disk.assert_copied();
 }
 
-/// Writes as InnoDB does: 16 direct writes at a time, through the kernel's asynchronous I/O. No span is written to twice.
+/// Writes as InnoDB does: 16 direct writes at a time, through the kernel's asynchronous I/O. No span is
+/// written to twice.
 const INNODB: &str = "import ctypes, mmap, os, struct, time
 call, context, file = ctypes.CDLL(None).syscall, ctypes.c_void_p(), os.open('table', os.O_RDWR | os.O_DIRECT)
 io_setup, io_submit, io_getevents = (206, 209, 208) if os.uname().machine == 'x86_64' else (0, 2, 4)
@@ -110,7 +114,8 @@ async fn direct_writes_are_found_without_reading_the_whole_file() {
         "dd if=/dev/urandom of=table bs=16k count=1 seek=200 oflag=direct conv=notrunc status=none",
     );
     let read = session.pass().await.read;
-    // Linux 6.1 does not report the end of a direct write, so a pass reads the whole file during the first minute.
+    // Linux 6.1 does not report the end of a direct write, so a pass reads the whole file during the first
+    // minute.
     let has_end_events = std::fs::read_to_string("/proc/kallsyms")
         .unwrap()
         .contains("trace_event_raw_event_iomap_dio_complete");
@@ -129,7 +134,8 @@ async fn direct_writes_are_found_without_reading_the_whole_file() {
     disk.assert_copied();
 }
 
-/// A long write goes on after it has set the time stamp. Here the stamps have whole seconds, and files settle much sooner than that.
+/// A long write goes on after it has set the time stamp. Here the stamps have whole seconds, and files settle
+/// much sooner than that.
 #[tokio::test]
 async fn a_reported_write_counts_although_the_time_stamp_is_unchanged() {
     let disk = Disk::new(EXT4_WITH_SECONDS);
@@ -143,7 +149,8 @@ async fn a_reported_write_counts_although_the_time_stamp_is_unchanged() {
     sh(&disk.source, "cmp table ../target/table");
 }
 
-/// Reads lines `WAY OFFSET`, changes the file in that way, and answers with an empty line. Its mapping lives through all passes.
+/// Reads lines `WAY OFFSET`, changes the file in that way, and answers with an empty line. Its mapping lives
+/// through all passes.
 const WRITER: &str = "import ctypes, mmap, os, sys
 file, direct = os.open('table', os.O_RDWR), os.open('table', os.O_RDWR | os.O_DIRECT)
 mapped, page, long = mmap.mmap(file, 8 << 20), mmap.mmap(-1, 4096), mmap.mmap(-1, 5 << 20)
@@ -183,7 +190,8 @@ fn find_every_way_to_write(mkfs: &str) {
     let tracked = [
         "write", "much", "mmap", "mmap", "direct", "grow", "append", "sync", "evict", "pass", "pass",
     ];
-    // XFS reports each change of the size by `ftruncate` as a bypass, which would hide what the last step does.
+    // XFS reports each change of the size by `ftruncate` as a bypass, which would hide what the last step
+    // does.
     let tracked = Vec::from_iter(tracked.into_iter().filter(|way| mkfs != XFS || *way != "grow"));
     let place = || (1..1500u64).prop_map(|page| page * 4096);
     let steps = vec((prop::sample::select(tracked), place()), 1..12);
@@ -205,7 +213,8 @@ fn find_every_way_to_write(mkfs: &str) {
                 writeln!(input, "{way} {at}").unwrap();
                 assert_eq!(output.read_line(&mut String::new()).unwrap(), 1, "{way}");
                 if way == "pass" {
-                    // Spans that were reported just now are read again anyway, which would hide a missed write.
+                    // Spans that were reported just now are read again anyway, which would hide a missed
+                    // write.
                     tokio::time::sleep(Duration::from_millis(250)).await;
                     session.pass().await;
                 }

@@ -1,6 +1,9 @@
-//! Starts the process that works on the repository (`worker.rs`), and defines the protocol between it and the agent.
+//! Starts the process that works on the repository (`worker.rs`), and defines the protocol between it and the
+//! agent.
 //!
-//! The work needs a lot of memory, cannot be cancelled, and may hang on a dead NFS server. A separate process isolates the agent from that. Secrets are passed through a socket, because other users can read a command line.
+//! The work needs a lot of memory, cannot be cancelled, and may hang on a dead NFS server. A separate process
+//! isolates the agent from that. Secrets are passed through a socket, because other users can read a command
+//! line.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The context that all job steps share: the job's assignment, the node's volumes, the repository, and the report to the managers.
+//! The context that all job steps share: the job's assignment, the node's volumes, the repository, and the
+//! report to the managers.
 
 use serde::de::DeserializeOwned;
 use skep_manager::Clock;

@@ -1,4 +1,5 @@
-//! Finds the volumes of other swarms in a repository, so that a new swarm can take them over (`skep volume repository --recover`).
+//! Finds the volumes of other swarms in a repository, so that a new swarm can take them over
+//! (`skep volume repository --recover`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,9 @@ use skep_storage::backups::Backup;
 /// The value of `--recover` that takes over nothing.
 pub const NONE: &str = "none";
 
-/// Returns the volumes in the repository that this swarm does not know, keyed by swarm id. Each has its newest backup, newest first. `backups` must be sorted oldest first. Backups with a future timestamp are ignored, because they would always be the newest.
+/// Returns the volumes in the repository that this swarm does not know, keyed by swarm id. Each has its
+/// newest backup, newest first. `backups` must be sorted oldest first. Backups with a future timestamp are
+/// ignored, because they would always be the newest.
 fn unknown_volumes<'a>(
     state: &ClusterState,
     backups: &'a [Backup],
@@ -47,7 +50,8 @@ fn unknown_volumes<'a>(
 /// The volumes to take over. `choice` is the value of `--recover`.
 ///
 /// # Errors
-/// The repository has volumes of other swarms and `choice` is absent, or `choice` names no swarm. The text lists the swarms.
+/// The repository has volumes of other swarms and `choice` is absent, or `choice` names no swarm. The text
+/// lists the swarms.
 pub fn volumes(
     state: &ClusterState,
     backups: &[Backup],
@@ -92,7 +96,8 @@ fn describe(id: &str, volumes: &[VolumeRecord], backups: &[Backup], now: Timesta
     )
 }
 
-/// Describes the result of the import for users, with one line for each volume. `state` is the state after the import.
+/// Describes the result of the import for users, with one line for each volume. `state` is the state after
+/// the import.
 pub fn summary(state: &ClusterState, volumes: &[VolumeRecord], now: Timestamp) -> Vec<String> {
     let line = |volume: &VolumeRecord| {
         let name = &volume.name;

@@ -1,6 +1,9 @@
-//! Restores volumes from a backup or a standby. Fetches the data next to the volumes while the tasks run, waits until the managers have stopped the tasks, and then swaps the data. The previous data is retained under another name.
+//! Restores volumes from a backup or a standby. Fetches the data next to the volumes while the tasks run,
+//! waits until the managers have stopped the tasks, and then swaps the data. The previous data is retained
+//! under another name.
 //!
-//! A crash may interrupt any step, which is then repeated. Once the first volume may have been swapped, the restore never gives up. Otherwise a task could start on volumes from different points in time.
+//! A crash may interrupt any step, which is then repeated. Once the first volume may have been swapped, the
+//! restore never gives up. Otherwise a task could start on volumes from different points in time.
 
 use std::collections::HashMap;
 use std::path::PathBuf;

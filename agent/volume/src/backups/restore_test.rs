@@ -1,4 +1,6 @@
-//! `skep volume test`: fetches a backup next to the volumes, and starts a container like the task's own on that data. Decides what the container may access, and when the test has passed. The container has no network, and can write only to copies.
+//! `skep volume test`: fetches a backup next to the volumes, and starts a container like the task's own on
+//! that data. Decides what the container may access, and when the test has passed. The container has no
+//! network, and can write only to copies.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -104,7 +106,8 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
     Ok(format!("passed: {}", results.join("; ")))
 }
 
-/// Waits for the test's outcome, and describes what the container did. The inner error means that the test failed.
+/// Waits for the test's outcome, and describes what the container did. The inner error means that the test
+/// failed.
 async fn wait_for_outcome<F>(inspect: impl Fn() -> F) -> Result<Result<String, String>, VolumeError>
 where
     F: Future<Output = Result<ContainerInspectResponse, EngineError>>,
@@ -187,7 +190,9 @@ fn test_container_body(
     })
 }
 
-/// Maps a mount of the task to a mount of the test container. Host files, such as secrets, and directories that the task only reads are mounted read-only. Sockets and devices are omitted. Everything else is a copy from the backup, or empty.
+/// Maps a mount of the task to a mount of the test container. Host files, such as secrets, and directories
+/// that the task only reads are mounted read-only. Sockets and devices are omitted. Everything else is a copy
+/// from the backup, or empty.
 fn test_mount(mount: Mount, dirs: &[VolumeDir]) -> Result<Option<Mount>, VolumeError> {
     let source = mount.source.clone().unwrap_or_default();
     let empty = Mount {
@@ -237,7 +242,8 @@ fn test_mount(mount: Mount, dirs: &[VolumeDir]) -> Result<Option<Mount>, VolumeE
 mod tests {
     use super::*;
 
-    /// Returns whether a container that runs for `lifetime_s` passes, and after how many seconds that is decided.
+    /// Returns whether a container that runs for `lifetime_s` passes, and after how many seconds that is
+    /// decided.
     async fn verdict(health: &str, lifetime_s: u64) -> (bool, u64) {
         let start = Instant::now();
         let inspect = || async {

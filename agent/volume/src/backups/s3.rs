@@ -1,5 +1,6 @@
-//! Keeps a repository's files in an S3 bucket. Sets the timeouts and retries, and explains the server's errors.
-//! `rusty-s3` signs the requests. The bucket's name is a part of the path, which all servers understand.
+//! Keeps a repository's files in an S3 bucket. Sets the timeouts and retries, and explains the server's
+//! errors. `rusty-s3` signs the requests. The bucket's name is a part of the path, which all servers
+//! understand.
 
 mod credentials;
 #[cfg(test)]

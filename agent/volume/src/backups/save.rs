@@ -1,4 +1,6 @@
-//! Makes one backup. Runs the dumps, copies the volumes into scratch directories, and freezes the containers for the last pass of that copy. Then stores the copy in the repository, while the containers run again. Decides how long the freeze may take.
+//! Makes one backup. Runs the dumps, copies the volumes into scratch directories, and freezes the containers
+//! for the last pass of that copy. Then stores the copy in the repository, while the containers run again.
+//! Decides how long the freeze may take.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,7 +29,8 @@ const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(10);
 /// A health check never lowers the limit below this.
 const MIN_PAUSE_LIMIT: Duration = Duration::from_secs(1);
 const DUMP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// The copy is retried if a process that is not frozen writes during the last pass, such as a task that has just started.
+/// The copy is retried if a process that is not frozen writes during the last pass, such as a task that has
+/// just started.
 const MAX_COPY_ATTEMPTS: usize = 3;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -101,7 +104,8 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
     ))
 }
 
-/// The job's volumes with their data directories. Volumes whose data is elsewhere, such as on NFS, are omitted.
+/// The job's volumes with their data directories. Volumes whose data is elsewhere, such as on NFS, are
+/// omitted.
 async fn local_volumes(job: &Job) -> Result<Vec<(String, PathBuf)>, VolumeError> {
     let store = &job.store;
     let mut volumes = Vec::new();
@@ -160,7 +164,8 @@ async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeErro
     Ok(())
 }
 
-/// Copies the volumes into `dirs` as a consistent snapshot. Returns its time, and how long containers were frozen.
+/// Copies the volumes into `dirs` as a consistent snapshot. Returns its time, and how long containers were
+/// frozen.
 async fn copy(
     job: &Job,
     volumes: &[(String, PathBuf)],
@@ -250,8 +255,8 @@ async fn last_pass(
     }
 }
 
-/// The longest freeze that cannot make a container unhealthy. Each check fails while the container is frozen. Docker's defaults are
-/// 30 s and 3 retries.
+/// The longest freeze that cannot make a container unhealthy. Each check fails while the container is frozen.
+/// Docker's defaults are 30 s and 3 retries.
 fn max_safe_freeze(check: &HealthConfig) -> Option<Duration> {
     let is_on = check.test.as_ref()?.first().is_some_and(|word| word != "NONE");
     let positive = |value: Option<i64>| {

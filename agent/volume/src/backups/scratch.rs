@@ -1,4 +1,6 @@
-//! The scratch directories of one job. Each is next to a volume's data, so that a rename can put fetched data in place. They only ever hold copies. A manifest in the state directory lists them, so that they are removed even after a crash.
+//! The scratch directories of one job. Each is next to a volume's data, so that a rename can put fetched data
+//! in place. They only ever hold copies. A manifest in the state directory lists them, so that they are
+//! removed even after a crash.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -86,7 +88,8 @@ impl Scratch {
             .collect())
     }
 
-    /// Creates an empty scratch directory next to each volume's data. Returns the directory that receives each volume's copy.
+    /// Creates an empty scratch directory next to each volume's data. Returns the directory that receives
+    /// each volume's copy.
     pub async fn begin(&self, volumes: &[(String, PathBuf)]) -> Result<Vec<VolumeDir>, VolumeError> {
         self.remove_dirs().await?;
         let text: String = volumes
@@ -99,7 +102,8 @@ impl Scratch {
         })
         .on_file("write", &self.manifest)?;
         let make = |((volume, _), paths): (&(String, PathBuf), VolumePaths)| {
-            // Parents get the default mode. Only root may enter the directories that `create_dir_all` creates.
+            // Parents get the default mode. Only root may enter the directories that `create_dir_all`
+            // creates.
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
@@ -120,7 +124,8 @@ impl Scratch {
     }
 
     pub async fn clear(&self) -> Result<(), VolumeError> {
-        // Avoid needless writes: a disk that rejects them must not block a task whose data is already in place.
+        // Avoid needless writes: a disk that rejects them must not block a task whose data is already in
+        // place.
         if !self.has_manifest()? {
             return Ok(());
         }
@@ -129,7 +134,8 @@ impl Scratch {
     }
 }
 
-/// Fails if a task's bind mount passes through a symbolic link in the fetched data. Docker follows such links, so they could give a task any directory of this host.
+/// Fails if a task's bind mount passes through a symbolic link in the fetched data. Docker follows such
+/// links, so they could give a task any directory of this host.
 pub fn ensure_no_symlink_mounts(items: &Assignments, dirs: &[VolumeDir]) -> Result<(), VolumeError> {
     for source in items.tasks.values().flat_map(|task| bind_sources(&task.spec)) {
         for VolumeDir { volume, dir: folder } in dirs.iter().filter(|dir| is_within(source, &dir.volume)) {

@@ -1,7 +1,9 @@
-//! Gives a task's volumes the data that the managers expect, before the task's container is created and before it starts. Also says
-//! when a task must wait for a restore. The reconciler calls both.
+//! Gives a task's volumes the data that the managers expect, before the task's container is created and
+//! before it starts. Also says when a task must wait for a restore. The reconciler calls both.
 //!
-//! Nothing is deleted: other data under a volume's name is retained. The work may be cancelled at any step, because its task is gone or the agent stops. The marker is written last, so the next attempt starts over. [`Preparer::sweep`] removes partial downloads.
+//! Nothing is deleted: other data under a volume's name is retained. The work may be cancelled at any step,
+//! because its task is gone or the agent stops. The marker is written last, so the next attempt starts over.
+//! [`Preparer::sweep`] removes partial downloads.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -52,7 +54,9 @@ impl Drop for NotifyOnDrop<'_> {
     }
 }
 
-/// Returns why the task must not start now. The managers may assign a task just as a restore begins to swap its data. A job's task is not stopped for a swap. The swap waits for that task, so the task must not wait for the swap.
+/// Returns why the task must not start now. The managers may assign a task just as a restore begins to swap
+/// its data. A job's task is not stopped for a swap. The swap waits for that task, so the task must not wait
+/// for the swap.
 pub fn blocking_restore(items: &Assignments, task_id: &str) -> Option<String> {
     let is_stopped = |task: &&TaskAssignment| task.desired_state != TaskState::Complete as i32;
     let mounts = &items.tasks.get(task_id).filter(is_stopped)?.spec.container.mounts;
@@ -198,7 +202,8 @@ impl Preparer {
         }
     }
 
-    /// Returns the directory that containers mount. Creates a missing Docker volume, and fails if a running container uses the directory.
+    /// Returns the directory that containers mount. Creates a missing Docker volume, and fails if a running
+    /// container uses the directory.
     async fn unused_dir(&self, name: &str, mount: &Mount) -> Result<PathBuf, VolumeError> {
         let live = self
             .store

@@ -69,7 +69,8 @@ fn add_volume(items: &mut Assignments) {
     });
 }
 
-/// Runs the loop beside the script, and for ten more minutes. Returns the second and the state of each report.
+/// Runs the loop beside the script, and for ten more minutes. Returns the second and the state of each
+/// report.
 async fn play(script: impl AsyncFnOnce(&Scripted)) -> Vec<(u64, VolumeState)> {
     let host = Scripted {
         start: Instant::now(),

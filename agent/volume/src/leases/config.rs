@@ -1,5 +1,6 @@
-//! The files between the agent and the watchdog. The agent writes the config, and the watchdog writes which epochs it has armed. These two
-//! outlive a reboot. A watchdog may read the config of a newer agent, and then exits.
+//! The files between the agent and the watchdog. The agent writes the config, and the watchdog writes which
+//! epochs it has armed. These two outlive a reboot. A watchdog may read the config of a newer agent, and then
+//! exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};

@@ -1,5 +1,5 @@
-//! Configures the watchdog, restarts it, and reports its state. The three loops are independent: a node that is
-//! cut off needs its watchdog most, and must not wait for Docker or a manager before it restarts it.
+//! Configures the watchdog, restarts it, and reports its state. The three loops are independent: a node that
+//! is cut off needs its watchdog most, and must not wait for Docker or a manager before it restarts it.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! `skep volume watchdog`: the process that renews this node's leases, and freezes the tasks of a lease that has run out. It needs neither
-//! the agent nor a manager. It exits when no lease is left, and when a newer agent is to replace it.
+//! `skep volume watchdog`: the process that renews this node's leases, and freezes the tasks of a lease that
+//! has run out. It needs neither the agent nor a manager. It exits when no lease is left, and when a newer
+//! agent is to replace it.
 //!
 //! Three loops run side by side, so that neither a slow disk nor a hanging Docker Engine delays a freeze.
 
@@ -23,9 +24,11 @@ use super::core::message::{MAX_PACKET_BYTES, Message};
 use crate::freezer;
 use host::{Host, System};
 
-/// How often the leases are renewed and enforced. A machine that wakes from a pause freezes its tasks after about this time.
+/// How often the leases are renewed and enforced. A machine that wakes from a pause freezes its tasks after
+/// about this time.
 const TICK_INTERVAL: Duration = Duration::from_millis(400);
-/// How often the Engine is polled for the containers while renewals succeed. When they fail, it is polled at each tick.
+/// How often the Engine is polled for the containers while renewals succeed. When they fail, it is polled at
+/// each tick.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
 struct Watchdog<'a, H> {
@@ -40,7 +43,8 @@ struct Watchdog<'a, H> {
 }
 
 /// # Errors
-/// The watchdog cannot start. What an earlier watchdog has frozen stays frozen, and the agent starts another watchdog.
+/// The watchdog cannot start. What an earlier watchdog has frozen stays frozen, and the agent starts another
+/// watchdog.
 pub async fn run(state_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
     let files = Files::new(state_dir, run_dir);
     let Some(_lock) = files.lock()? else { return Ok(()) };
@@ -79,7 +83,8 @@ impl<H: Host> Watchdog<'_, H> {
         self.config.replace(config);
     }
 
-    /// Stores the armed epochs and reloads the config at each tick. Returns when the config is from another version of Skep.
+    /// Stores the armed epochs and reloads the config at each tick. Returns when the config is from another
+    /// version of Skep.
     async fn sync_files(&self, mut stored: Epochs) {
         loop {
             sleep(TICK_INTERVAL).await;

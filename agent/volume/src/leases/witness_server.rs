@@ -1,4 +1,6 @@
-//! Runs the witness in the agent: responds to renewals over UDP, stores votes, and reports them. The node listens only while it is a witness. Cached assignments count too, so leases are still renewed while no manager is reachable.
+//! Runs the witness in the agent: responds to renewals over UDP, stores votes, and reports them. The node
+//! listens only while it is a witness. Cached assignments count too, so leases are still renewed while no
+//! manager is reachable.
 
 use std::io;
 use std::net::IpAddr;
@@ -78,7 +80,8 @@ async fn serve(context: &NodeContext, votes: &VoteFile) -> anyhow::Result<()> {
     }
 }
 
-/// Binds the node's address. Behind NAT no interface has that address, so it binds the wildcard address instead.
+/// Binds the node's address. Behind NAT no interface has that address, so it binds the wildcard address
+/// instead.
 async fn bind(own: IpAddr) -> io::Result<UdpSocket> {
     let any = wildcard(own);
     match UdpSocket::bind((own, PORT)).await {

@@ -1,6 +1,8 @@
-//! Reads and writes the file beside a volume's data that says which volume and generation the data is. Every function here blocks.
+//! Reads and writes the file beside a volume's data that says which volume and generation the data is. Every
+//! function here blocks.
 //!
-//! A Docker volume has its marker beside `_data`, so Docker removes both together. A labelled directory has it in its parent.
+//! A Docker volume has its marker beside `_data`, so Docker removes both together. A labelled directory has
+//! it in its parent.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -16,7 +18,8 @@ use skep_model::VolumeMarker;
 use skep_orchestrator::root_ca::digest;
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
 
-/// The directory in Docker's data root that lists the labelled directories with a marker. It outlives the node's membership.
+/// The directory in Docker's data root that lists the labelled directories with a marker. It outlives the
+/// node's membership.
 const DIR_INDEX: &str = "skep-folders";
 const MAX_MARKER_SIZE: u64 = 16 << 10;
 
@@ -73,7 +76,8 @@ pub fn index_dir(data_root: &Path, dir: &str) -> Result<(), FileError> {
         .on_file("write", &entry)
 }
 
-/// The markers of all volumes and labelled folders on this host whose data exists. Markers that cannot be read are left out.
+/// The markers of all volumes and labelled folders on this host whose data exists. Markers that cannot be
+/// read are left out.
 pub fn list_all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
     let list = |dir: PathBuf| {
         Ok(if_found(disk::list(&dir))

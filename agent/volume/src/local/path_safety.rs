@@ -1,6 +1,9 @@
-//! Detects paths through which someone could redirect a move to other files of the host. Every function here blocks.
+//! Detects paths through which someone could redirect a move to other files of the host. Every function here
+//! blocks.
 //!
-//! A move renames and removes files next to a labelled directory by their paths, as root. Anyone who can write to a parent of that directory could replace a path component with a symbolic link. The source could also send a symbolic link where a task mounts a part of the directory.
+//! A move renames and removes files next to a labelled directory by their paths, as root. Anyone who can
+//! write to a parent of that directory could replace a path component with a symbolic link. The source could
+//! also send a symbolic link where a task mounts a part of the directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -20,7 +23,8 @@ pub fn find_writable_parent(dir: &Path) -> Result<Option<&Path>, FileError> {
     Ok(None)
 }
 
-/// Whether a component of the relative `path` below `base` is a symbolic link. A component with a template matches every name.
+/// Whether a component of the relative `path` below `base` is a symbolic link. A component with a template
+/// matches every name.
 pub fn has_symlink_component(base: &Path, path: &str) -> Result<bool, FileError> {
     if path.is_empty() {
         return Ok(false);

@@ -1,6 +1,9 @@
-//! The files of one volume during a move, and the names under which data is retained. Every function here blocks.
+//! The files of one volume during a move, and the names under which data is retained. Every function here
+//! blocks.
 //!
-//! The target receives into `.skep-move-ID-N/data` beside the volume's data. A rename then installs the copy, so a task never sees a partial copy. Data is never renamed onto other data: `rename(2)` replaces only an empty directory.
+//! The target receives into `.skep-move-ID-N/data` beside the volume's data. A rename then installs the copy,
+//! so a task never sees a partial copy. Data is never renamed onto other data: `rename(2)` replaces only an
+//! empty directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -25,7 +28,8 @@ pub enum RetainReason {
 }
 
 impl RetainReason {
-    /// The name of the volume or folder that keeps the data, such as `db.moved-20261226-093000`. The time is in UTC.
+    /// The name of the volume or folder that keeps the data, such as `db.moved-20261226-093000`. The time is
+    /// in UTC.
     pub fn name(self, volume: &str, item: &MoveAssignment) -> String {
         self.name_at(volume, item.created_at)
     }
@@ -115,7 +119,8 @@ pub fn is_on_other_mount(dir: &Path, parent: &Path) -> Result<bool, skep_storage
     Ok(skep_storage::mount_id(nearest_existing(dir))? != skep_storage::mount_id(nearest_existing(parent))?)
 }
 
-/// The path to give to `skep-volume`, which refuses symbolic links. Only root can have put a link into the path of a Docker volume.
+/// The path to give to `skep-volume`, which refuses symbolic links. Only root can have put a link into the
+/// path of a Docker volume.
 pub fn transfer_path(volume: &str, dir: &Path) -> Result<PathBuf, FileError> {
     match is_dir(volume) {
         true => Ok(dir.to_path_buf()),
@@ -123,7 +128,8 @@ pub fn transfer_path(volume: &str, dir: &Path) -> Result<PathBuf, FileError> {
     }
 }
 
-/// The reason why a labelled directory must not be moved or replaced, worded to follow its path. `own` lists the directories of Docker and Skep.
+/// The reason why a labelled directory must not be moved or replaced, worded to follow its path. `own` lists
+/// the directories of Docker and Skep.
 pub fn failed_path_precondition(dir: &Path, own: &[&Path]) -> Result<Option<String>, FileError> {
     let existing = nearest_existing(dir);
     let real = if_found(fs::canonicalize(existing)).on_file("resolve", existing)?;

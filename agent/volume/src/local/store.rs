@@ -1,6 +1,9 @@
-//! Finds a volume's data on this node, and changes it for a move: installs a copy, retains old data, and rolls that back. The data of a Docker volume is retained in another Docker volume, and that of a directory in a sibling directory.
+//! Finds a volume's data on this node, and changes it for a move: installs a copy, retains old data, and
+//! rolls that back. The data of a Docker volume is retained in another Docker volume, and that of a directory
+//! in a sibling directory.
 //!
-//! A crash may interrupt any function at any point, so all are idempotent. The only data that is ever deleted is a copy that was never installed.
+//! A crash may interrupt any function at any point, so all are idempotent. The only data that is ever deleted
+//! is a copy that was never installed.
 
 use std::collections::HashMap;
 use std::fs;
@@ -152,7 +155,8 @@ impl Store {
         }
     }
 
-    /// Finds a volume that a backup may read and create files next to. Unlike a move, a backup need not stop containers or rename the data.
+    /// Finds a volume that a backup may read and create files next to. Unlike a move, a backup need not stop
+    /// containers or rename the data.
     pub async fn find_readable(&self, volume: &str) -> Result<Option<VolumeLocation>, VolumeError> {
         if is_dir(volume) {
             let docker = self.engine.info().await?.data_root;
@@ -163,7 +167,8 @@ impl Store {
         self.find(volume).await
     }
 
-    /// Returns the directory of a volume that may be replaced. Creates a missing Docker volume with these labels.
+    /// Returns the directory of a volume that may be replaced. Creates a missing Docker volume with these
+    /// labels.
     pub async fn find_or_create(
         &self,
         volume: &str,
@@ -200,7 +205,8 @@ impl Store {
         Ok(all_paths)
     }
 
-    /// Creates and returns the directory that receives a volume on the target. `labels` apply if the Docker volume has to be created.
+    /// Creates and returns the directory that receives a volume on the target. `labels` apply if the Docker
+    /// volume has to be created.
     pub async fn create_incoming(
         &self,
         item: &MoveAssignment,
@@ -242,7 +248,8 @@ impl Store {
         Ok(marked == item.volumes.len())
     }
 
-    /// Installs the received copies. All completion markers are written before the first rename, so [`Store::has_all`] is true from then on.
+    /// Installs the received copies. All completion markers are written before the first rename, so
+    /// [`Store::has_all`] is true from then on.
     pub async fn install(&self, item: &MoveAssignment) -> Result<(), VolumeError> {
         let all_paths = self.all_paths(item).await?;
         if all_paths.len() < item.volumes.len() {
@@ -294,7 +301,8 @@ impl Store {
         volume: &str,
         paths: &VolumePaths,
     ) -> Result<(), VolumeError> {
-        // The copy is kept, because a task may have written to it if the managers were restored from an old backup.
+        // The copy is kept, because a task may have written to it if the managers were restored from an old
+        // backup.
         if in_place(|| paths.is_installed())? {
             self.ensure_unused(volume, &paths.live).await?;
             self.retain_as(volume, &paths.live, &RetainReason::Unused.name(volume, item))
@@ -327,7 +335,8 @@ impl Store {
         self.retained_names(item, &[reason]).await
     }
 
-    /// Renames the data in `live`, if there is any, into the volume or directory `name`. Removes the marker first, so that later contents of `live` are not mistaken for this data.
+    /// Renames the data in `live`, if there is any, into the volume or directory `name`. Removes the marker
+    /// first, so that later contents of `live` are not mistaken for this data.
     pub async fn retain_as(&self, volume: &str, live: &Path, name: &str) -> Result<(), VolumeError> {
         in_place(|| marker::remove(volume, live))?;
         if !in_place(|| has_data(live))? {
@@ -349,7 +358,8 @@ impl Store {
         }
     }
 
-    /// Removes an empty Docker volume. The volume stays while the containers of old tasks refer to it, because they hold the logs.
+    /// Removes an empty Docker volume. The volume stays while the containers of old tasks refer to it,
+    /// because they hold the logs.
     async fn remove_if_empty(&self, volume: &str) -> Result<(), VolumeError> {
         let Some(found) = self.find(volume).await?.filter(|_| !is_dir(volume)) else {
             return Ok(());
@@ -377,7 +387,8 @@ impl Store {
     }
 }
 
-/// Docker follows symbolic links in the source of a bind mount. So a link in the received data could give a task any folder of this host.
+/// Docker follows symbolic links in the source of a bind mount. So a link in the received data could give a
+/// task any folder of this host.
 fn ensure_no_symlink_mounts(
     item: &MoveAssignment,
     volume: &str,
@@ -396,7 +407,8 @@ fn ensure_no_symlink_mounts(
     Ok(())
 }
 
-/// Docker expects the directory of each of its volumes to exist. A labelled directory is not recreated, so that a task cannot start on it.
+/// Docker expects the directory of each of its volumes to exist. A labelled directory is not recreated, so
+/// that a task cannot start on it.
 fn recreate_volume_dir(volume: &str, live: &Path) -> Result<(), VolumeError> {
     if !is_dir(volume) {
         in_place(|| fs::create_dir_all(live)).on_file("create", live)?;

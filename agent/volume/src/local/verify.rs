@@ -55,10 +55,12 @@ pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError
     Ok(blocking(write).await?)
 }
 
-/// Checks that the volume holds the expected data, so that a backup, replication or move may read it. Returns its assignment.
+/// Checks that the volume holds the expected data, so that a backup, replication or move may read it. Returns
+/// its assignment.
 ///
 /// # Errors
-/// The volume is missing, holds other data, or waits for an operator's decision. The message is shown to users.
+/// The volume is missing, holds other data, or waits for an operator's decision. The message is shown to
+/// users.
 pub async fn verify(
     store: &Store,
     context: &NodeContext,

@@ -1,4 +1,5 @@
-//! Connects the steps of `source.rs` and `target.rs` to the real node: Docker, the disk, the network and the transfer.
+//! Connects the steps of `source.rs` and `target.rs` to the real node: Docker, the disk, the network and the
+//! transfer.
 
 use std::path::Path;
 use std::time::Duration;
@@ -95,7 +96,8 @@ impl Source for Host {
                 &mut session_progress.is_relayed,
             )
             .await?;
-            // The target has created its work directory by now. If this node sees that directory, a rename here would take the target's data.
+            // The target has created its work directory by now. If this node sees that directory, a rename
+            // here would take the target's data.
             let paths = VolumePaths::new(found.live, &item.id, number);
             if in_place(|| exists(&paths.work))? {
                 return Err(VolumeError::permanent(format!(

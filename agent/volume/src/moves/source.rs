@@ -1,5 +1,5 @@
-//! The source's steps in a move: connect, copy until little is left, wait for the tasks to stop, send the rest, and retain the old
-//! data. Decides when the source connects again, and when it gives up.
+//! The source's steps in a move: connect, copy until little is left, wait for the tasks to stop, send the
+//! rest, and retain the old data. Decides when the source connects again, and when it gives up.
 
 use std::time::Duration;
 
@@ -11,11 +11,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
 
-/// The maximum number of broken connections in one move. Without a limit, a bad network could keep the tasks stopped forever.
+/// The maximum number of broken connections in one move. Without a limit, a bad network could keep the tasks
+/// stopped forever.
 pub const MAX_DISCONNECTS: usize = 10;
 /// The interval between passes until the leader stops the tasks. It may wait, for example, for a running job.
 pub const PASS_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the target may take to confirm the last pass to the managers. A target that restarted just then needs another last pass.
+/// How long the target may take to confirm the last pass to the managers. A target that restarted just then
+/// needs another last pass.
 pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each progress report is an entry in the Raft log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! The target's steps in a move: prepare, receive each volume next to its final path, install all of them, and clean up. Decides when the copy counts as complete.
+//! The target's steps in a move: prepare, receive each volume next to its final path, install all of them,
+//! and clean up. Decides when the copy counts as complete.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -21,7 +22,8 @@ pub trait Target: Sync {
     async fn prepare(&self) -> Result<(), VolumeError>;
     /// Whether an earlier run of the agent has received everything.
     async fn has_all(&self) -> Result<bool, VolumeError>;
-    /// Returns the TCP port, and the connections with their volume indexes. Listening ends when the receiver is dropped.
+    /// Returns the TCP port, and the connections with their volume indexes. Listening ends when the receiver
+    /// is dropped.
     async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Self::Connection)>);
     /// Succeeds only after the source's last pass, with the data on disk.
     async fn receive(&self, connection: Self::Connection) -> Result<(), VolumeError>;
@@ -86,7 +88,8 @@ async fn with_retries<T, F: Future<Output = Result<T, VolumeError>>>(
 
 type Sessions<'a> = Vec<Option<BoxFuture<'a, Result<(), VolumeError>>>>;
 
-/// Ends when the newest connection for each volume has delivered a last pass. A new connection replaces the volume's old connection.
+/// Ends when the newest connection for each volume has delivered a last pass. A new connection replaces the
+/// volume's old connection.
 async fn receive_all<T: Target>(
     host: &T,
     mut connections: mpsc::Receiver<(usize, T::Connection)>,

@@ -1,4 +1,5 @@
-//! Tests the steps of both nodes in a move, with a paused clock and a scripted outside world. `files.rs` tests the renames.
+//! Tests the steps of both nodes in a move, with a paused clock and a scripted outside world. `files.rs`
+//! tests the renames.
 
 mod files;
 

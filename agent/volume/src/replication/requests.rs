@@ -1,4 +1,5 @@
-//! Handles `skep volume replication` and `skep volume failover` on a manager, and finds the standby for `skep volume restore --at`.
+//! Handles `skep volume replication` and `skep volume failover` on a manager, and finds the standby for
+//! `skep volume restore --at`.
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
@@ -38,7 +39,8 @@ pub enum Request {
 pub struct Overview {
     /// The swarm's replication interval in seconds; 0 if replication is off.
     pub every_s: i64,
-    /// The names of the nodes that may be standbys for services without the label `skep.volume.replication-nodes`.
+    /// The names of the nodes that may be standbys for services without the label
+    /// `skep.volume.replication-nodes`.
     pub nodes: Vec<String>,
     pub copies: Vec<ReplicationRow>,
 }
@@ -72,7 +74,8 @@ pub struct FailoverProposal {
 
 #[derive(Serialize, Deserialize)]
 pub struct NearestRecoveryPoint {
-    /// The standby node uses its last recovery point at or before this one. It may have recovery points that the managers do not know yet.
+    /// The standby node uses its last recovery point at or before this one. It may have recovery points that
+    /// the managers do not know yet.
     pub recovery_point: RecoveryPoint,
     /// The last of these recovery points that the managers know.
     pub known_at: Timestamp,

@@ -1,4 +1,5 @@
-//! The I/O of a replication's source: finds the data, dials the standby node, and freezes the containers for each recovery point. Also fetches an earlier recovery point for a restore.
+//! The I/O of a replication's source: finds the data, dials the standby node, and freezes the containers for
+//! each recovery point. Also fetches an earlier recovery point for a restore.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -65,7 +66,8 @@ impl RoundRunner {
         Ok(())
     }
 
-    /// Freezes the containers and captures the last changes. The inner error says why no recovery point was created.
+    /// Freezes the containers and captures the last changes. The inner error says why no recovery point was
+    /// created.
     async fn capture(&self, session: &mut Session) -> Result<Result<Commit, String>, VolumeError> {
         let limit = Duration::from_nanos(self.item.borrow().max_pause.unsigned_abs());
         let writers = self.store.engine.writers(session.live.clone()).await?;
@@ -141,7 +143,8 @@ impl Source for RoundRunner {
         let port = item.port.unwrap_or(0);
         let mut is_relayed = false;
         let mut stream = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
-        // A replication keeps its connection for months, so a relayed one is dialed again. The direct attempt may have failed only because the standby node was still starting.
+        // A replication keeps its connection for months, so a relayed one is dialed again. The direct attempt
+        // may have failed only because the standby node was still starting.
         if std::mem::take(&mut is_relayed) {
             stream = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
         }

@@ -1,6 +1,7 @@
 //! Decides when the source of a replication runs a round, and when it reconnects. It never gives up.
 //!
-//! Each connection begins by reading all data on both nodes, and each skipped round has frozen the task for nothing. So both are retried with a growing backoff.
+//! Each connection begins by reading all data on both nodes, and each skipped round has frozen the task for
+//! nothing. So both are retried with a growing backoff.
 
 use std::time::Duration;
 
@@ -113,7 +114,8 @@ async fn run_session(
     }
 }
 
-/// The time from the start of a round to the start of the next. A single skipped round is retried soon, because the cause may be transient.
+/// The time from the start of a round to the start of the next. A single skipped round is retried soon,
+/// because the cause may be transient.
 fn round_interval(interval: Duration, skipped: u32) -> Duration {
     match skipped {
         0 => interval,
@@ -174,7 +176,8 @@ mod tests {
         }
     }
 
-    /// Runs the script for an hour, with changes of the item at certain seconds. Returns the log and the last error.
+    /// Runs the script for an hour, with changes of the item at certain seconds. Returns the log and the last
+    /// error.
     async fn play(
         script: Vec<(u64, Result<RoundOutcome, VolumeError>)>,
         changes: &[Change],

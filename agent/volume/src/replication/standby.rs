@@ -1,4 +1,5 @@
-//! The standby node's role in a replication: serves the source's connections, one at a time, and reports its state to the managers.
+//! The standby node's role in a replication: serves the source's connections, one at a time, and reports its
+//! state to the managers.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -60,7 +61,8 @@ async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
     let mut session: Option<Pin<Box<F>>> = None;
     loop {
         tokio::select! {
-            // A new connection means that the source has abandoned the previous one, even if it still looks open here.
+            // A new connection means that the source has abandoned the previous one, even if it still looks
+            // open here.
             Some(connection) = connections.recv() => {
                 let is_paused = item.borrow().is_paused;
                 session = (!is_paused).then(|| Box::pin(serve(connection)));

@@ -1,4 +1,6 @@
-//! The standbys on this node's disk. Each is in `skep-copies/SWARM/ID` in Docker's data root, because that disk has the space for volumes, and a failover can link files there instead of copying them. A standby is not a Docker volume, so `docker volume prune` ignores it.
+//! The standbys on this node's disk. Each is in `skep-copies/SWARM/ID` in Docker's data root, because that
+//! disk has the space for volumes, and a failover can link files there instead of copying them. A standby is
+//! not a Docker volume, so `docker volume prune` ignores it.
 //!
 //! | path | what it holds |
 //! |---|---|
@@ -72,7 +74,8 @@ impl StandbyStore {
                 disk::replace(&handshake_path, &handshake.encode_to_vec())
                     .on_file("write", &handshake_path)?;
             }
-            // Replication stops before the disk counts as nearly full, because the node's own tasks have priority.
+            // Replication stops before the disk counts as nearly full, because the node's own tasks have
+            // priority.
             let defaults = Options::default();
             let disk_space = skep_storage::disk_space(&location)?;
             let keep_free = DISK_MIN_FREE_BYTES
@@ -150,7 +153,8 @@ impl StandbyStore {
     }
 }
 
-/// Reads the source's handshake, which names the volumes of the standby in this directory. This function blocks.
+/// Reads the source's handshake, which names the volumes of the standby in this directory. This function
+/// blocks.
 pub fn stored_handshake(dir: &Path) -> Result<Handshake, VolumeError> {
     let path = dir.join("handshake");
     let bytes = disk::read(&path).on_file("read", &path)?;
@@ -163,7 +167,8 @@ fn write_generation(dir: &Path, generation: u64) -> Result<(), FileError> {
     disk::replace(&path, generation.to_string().as_bytes()).on_file("write", &path)
 }
 
-/// Whether an unassigned standby may be removed. Managers that were restored from a backup have another generation. They may have forgotten the last standby of a dead node, so such a standby is kept.
+/// Whether an unassigned standby may be removed. Managers that were restored from a backup have another
+/// generation. They may have forgotten the last standby of a dead node, so such a standby is kept.
 fn is_abandoned(dir: &Path, generation: u64) -> bool {
     // Each round replaces a file in `copy/`.
     match if_found(fs::metadata(dir.join("copy")).and_then(|found| found.modified())) {

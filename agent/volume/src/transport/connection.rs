@@ -1,4 +1,6 @@
-//! Opens the connections for volume moves and replication. The source connects directly to the target's TCP port (`listener.rs`). If that fails, for example because of a firewall, a manager relays the connection. Both paths use the same mutual TLS between the two nodes (`control/manager/src/rpc/peer_tls.rs`).
+//! Opens the connections for volume moves and replication. The source connects directly to the target's TCP
+//! port (`listener.rs`). If that fails, for example because of a firewall, a manager relays the connection.
+//! Both paths use the same mutual TLS between the two nodes (`control/manager/src/rpc/peer_tls.rs`).
 
 use std::collections::HashMap;
 use std::io;
@@ -23,7 +25,8 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_HANDSHAKE_BYTES: u32 = 1 << 20;
 
-/// The source's first message on a connection. The target responds with one byte, and then `skep-volume` takes over.
+/// The source's first message on a connection. The target responds with one byte, and then `skep-volume`
+/// takes over.
 #[derive(Clone, PartialEq, Message)]
 pub struct Handshake {
     /// The id of the move or the replication.
@@ -59,7 +62,8 @@ pub struct VolumeDescriptor {
     pub marker: skep_model::VolumeMarker,
 }
 
-/// Connects to the target. If `is_relayed` is set, skips the direct attempt. Sets it if the connection goes through a manager.
+/// Connects to the target. If `is_relayed` is set, skips the direct attempt. Sets it if the connection goes
+/// through a manager.
 pub async fn dial(
     context: &NodeContext,
     peer: &MovePeer,

@@ -1,4 +1,5 @@
-//! Accepts the incoming connections of all volume moves and replications, either direct or relayed by a manager. The node listens only while it expects such a connection. `connection.rs` has the client side.
+//! Accepts the incoming connections of all volume moves and replications, either direct or relayed by a
+//! manager. The node listens only while it expects such a connection. `connection.rs` has the client side.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +23,8 @@ use crate::context::NodeContext;
 
 /// The preferred TCP port. If it is in use, the kernel chooses another.
 const PORT: u16 = 7947;
-/// The maximum number of concurrent handshakes on direct connections. If unauthenticated peers exhaust it, sources fall back to a relay through a manager.
+/// The maximum number of concurrent handshakes on direct connections. If unauthenticated peers exhaust it,
+/// sources fall back to a relay through a manager.
 const MAX_HANDSHAKES: usize = 64;
 
 /// The index of the handshake's volume in its move or replication, and the connection.
@@ -52,7 +54,8 @@ impl Listener {
         }
     }
 
-    /// Accepts the source's connections for a move or a replication, until the receiver is dropped. The port is 0 if the node cannot listen.
+    /// Accepts the source's connections for a move or a replication, until the receiver is dropped. The port
+    /// is 0 if the node cannot listen.
     pub async fn open(&self, id: String) -> (u16, mpsc::Receiver<AcceptedConnection>) {
         let (arrivals, connections) = mpsc::channel(1);
         self.waiters.lock().insert(id, arrivals.clone());
@@ -90,7 +93,8 @@ impl Listener {
     }
 }
 
-/// Binds to the node's swarm address. Behind NAT no interface has that address, so this falls back to the wildcard address.
+/// Binds to the node's swarm address. Behind NAT no interface has that address, so this falls back to the
+/// wildcard address.
 async fn bind(address: &str) -> io::Result<TcpListener> {
     let own: IpAddr = address.parse().map_err(io::Error::other)?;
     let any = wildcard(own);

@@ -1,12 +1,13 @@
-//! Compares a WireGuard device's key, port and peers with the desired state, and computes the changes. Also sets the keepalive
-//! interval.
+//! Compares a WireGuard device's key, port and peers with the desired state, and computes the changes. Also
+//! sets the keepalive interval.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::key::{Bytes, PrivateKey};
 
-/// The keepalive interval for idle peers, in seconds. Keepalives hold firewall state open. They also trigger the handshake that shows that a peer has learned a new key.
+/// The keepalive interval for idle peers, in seconds. Keepalives hold firewall state open. They also trigger
+/// the handshake that shows that a peer has learned a new key.
 pub const KEEPALIVE_SECS: u16 = 25;
 
 /// The configuration of a WireGuard device.

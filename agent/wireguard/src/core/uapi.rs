@@ -1,4 +1,5 @@
-//! Encodes changes and parses responses in the text protocol (UAPI) that configures user-space WireGuard devices.
+//! Encodes changes and parses responses in the text protocol (UAPI) that configures user-space WireGuard
+//! devices.
 //!
 //! See <https://www.wireguard.com/xplatform/#configuration-protocol>.
 

@@ -1,4 +1,5 @@
-//! Reads and configures a user-space WireGuard device (`skep tunnel`) through its socket, with a timeout. Can also kill the device's process. See `kernel.rs` for kernel devices.
+//! Reads and configures a user-space WireGuard device (`skep tunnel`) through its socket, with a timeout. Can
+//! also kill the device's process. See `kernel.rs` for kernel devices.
 
 use std::io;
 use std::path::Path;

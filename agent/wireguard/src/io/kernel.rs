@@ -1,5 +1,6 @@
-//! Reads and configures kernel WireGuard devices through generic netlink, and detects whether the kernel has WireGuard. All functions
-//! work in the network namespace of the calling thread. See `control.rs` for user-space devices.
+//! Reads and configures kernel WireGuard devices through generic netlink, and detects whether the kernel has
+//! WireGuard. All functions work in the network namespace of the calling thread. See `control.rs` for
+//! user-space devices.
 
 use std::io;
 use std::net::IpAddr;
@@ -12,7 +13,8 @@ use wireguard_control::{Backend, DeviceUpdate, InterfaceName, Key, PeerConfigBui
 use crate::core::device::{Change, Device, DeviceStatus, KEEPALIVE_SECS, Peer};
 use crate::key::PrivateKey;
 
-/// The name of a temporary device that tests for WireGuard support. Creating a device is the only test that also loads the kernel module.
+/// The name of a temporary device that tests for WireGuard support. Creating a device is the only test that
+/// also loads the kernel module.
 const TEST_DEVICE: &str = "skep-wg-try";
 
 /// Whether the kernel has WireGuard.
@@ -50,7 +52,8 @@ pub fn get(name: &str) -> io::Result<DeviceStatus> {
     })
 }
 
-/// Applies a change to the device. If the device vanishes meanwhile, wireguard-control recreates it. The new device would send its packets from this namespace, so it is removed again.
+/// Applies a change to the device. If the device vanishes meanwhile, wireguard-control recreates it. The new
+/// device would send its packets from this namespace, so it is removed again.
 ///
 /// # Errors
 /// Fails like [`get`], or if the kernel rejects the change.

@@ -1,7 +1,8 @@
-//! `skep tunnel`: runs a WireGuard device in a separate user-space process if the kernel lacks WireGuard. This file chooses the
-//! process's user and socket buffer sizes. `control.rs` sets the keys and peers.
+//! `skep tunnel`: runs a WireGuard device in a separate user-space process if the kernel lacks WireGuard.
+//! This file chooses the process's user and socket buffer sizes. `control.rs` sets the keys and peers.
 //!
-//! The process gets a TUN device as its standard input, and is controlled only through its socket. The process outlives its parent, and exits when the TUN device is removed.
+//! The process gets a TUN device as its standard input, and is controlled only through its socket. The
+//! process outlives its parent, and exits when the TUN device is removed.
 
 use std::io;
 use std::net::IpAddr;
@@ -22,7 +23,8 @@ use super::tun::Tun;
 
 /// The size of the socket's send buffer and of its receive buffer, in bytes.
 const SOCKET_BUFFER_SIZE: usize = 4 << 20;
-/// The UID and GID of `nobody` on every distribution. The process needs no privileges once its files are open.
+/// The UID and GID of `nobody` on every distribution. The process needs no privileges once its files are
+/// open.
 const NOBODY: u32 = 65_534;
 
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +41,8 @@ pub enum ProcessError {
     Gone,
 }
 
-/// Runs until the TUN device is removed. `address` is this node's address for traffic between nodes. `socket` is the control socket, through which the device gets its keys and peers.
+/// Runs until the TUN device is removed. `address` is this node's address for traffic between nodes. `socket`
+/// is the control socket, through which the device gets its keys and peers.
 ///
 /// # Errors
 /// This function only ever returns with a [`ProcessError`].
@@ -96,7 +99,8 @@ fn drop_privileges() -> nix::Result<()> {
         setresgid(group, group, group)?;
         setresuid(user, user, user)?;
     }
-    // A core dump would contain the node's keys. This call comes last, because the kernel resets the flag when the user changes.
+    // A core dump would contain the node's keys. This call comes last, because the kernel resets the flag
+    // when the user changes.
     set_dumpable(false)
 }
 

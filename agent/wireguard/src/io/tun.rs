@@ -1,4 +1,5 @@
-//! Creates, reads and writes a TUN device. A user-space WireGuard device exchanges packets with the kernel through this TUN device.
+//! Creates, reads and writes a TUN device. A user-space WireGuard device exchanges packets with the kernel
+//! through this TUN device.
 
 use std::future::Future;
 use std::io::{self, IoSliceMut};
@@ -22,7 +23,8 @@ const MAX_PACKET_SIZE: usize = 65_535;
 
 nix::ioctl_readwrite_bad!(set_interface, libc::TUNSETIFF, libc::ifreq);
 
-/// Creates a TUN device in the network namespace of the calling thread. The device exists as long as the descriptor is open.
+/// Creates a TUN device in the network namespace of the calling thread. The device exists as long as the
+/// descriptor is open.
 ///
 /// # Errors
 /// Fails if /dev/net/tun is missing or not accessible, or if another process holds a device of that name.
@@ -105,7 +107,8 @@ impl IpRecv for Tun {
         Ok(packets.into_iter().filter_map(|packet| packet.try_into_ip().ok()))
     }
 
-    /// No limit is needed here: packets are padded to a multiple of 16 bytes, and the device's own MTU is already such a multiple.
+    /// No limit is needed here: packets are padded to a multiple of 16 bytes, and the device's own MTU is
+    /// already such a multiple.
     fn mtu(&self) -> MtuWatcher {
         MtuWatcher::new(u16::MAX)
     }

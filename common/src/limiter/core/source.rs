@@ -24,7 +24,8 @@ impl fmt::Display for Source {
 }
 
 impl Source {
-    /// Returns the client's /24 or /48. A single owner often controls that whole network, and an IPv6 /48 contains 65,536 clients.
+    /// Returns the client's /24 or /48. A single owner often controls that whole network, and an IPv6 /48
+    /// contains 65,536 clients.
     #[must_use]
     pub fn network(self) -> Source {
         Source(match self.0 {

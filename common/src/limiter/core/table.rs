@@ -1,6 +1,9 @@
-//! Chooses the entry (such as a connection) to evict when a client exceeds its limit, or when the table is full.
+//! Chooses the entry (such as a connection) to evict when a client exceeds its limit, or when the table is
+//! full.
 //!
-//! A new entry is always admitted first. The table then finds the network with the most entries, and the client with the most entries in that network. That client's oldest entry is evicted. So idle connections lock nobody out, and a flood evicts its own connections first.
+//! A new entry is always admitted first. The table then finds the network with the most entries, and the
+//! client with the most entries in that network. That client's oldest entry is evicted. So idle connections
+//! lock nobody out, and a flood evicts its own connections first.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,7 +20,9 @@ pub struct Limits {
     pub max_total: usize,
     /// The maximum number of entries per client.
     pub max_per_client: usize,
-    /// An entry younger than this is evicted only for a client that has fewer entries. Other new entries are rejected. Without this grace period, a client that sends queries faster than they are answered would evict each of them before its response arrives.
+    /// An entry younger than this is evicted only for a client that has fewer entries. Other new entries are
+    /// rejected. Without this grace period, a client that sends queries faster than they are answered would
+    /// evict each of them before its response arrives.
     pub grace: Duration,
 }
 
@@ -56,7 +61,8 @@ impl<T> Table<T> {
         self.limits = limits;
     }
 
-    /// Inserts an entry. Returns its id, and the handle of the entry that was evicted for it. If the new entry is rejected, its own handle is returned. `now` is the time since any fixed instant.
+    /// Inserts an entry. Returns its id, and the handle of the entry that was evicted for it. If the new
+    /// entry is rejected, its own handle is returned. `now` is the time since any fixed instant.
     pub fn insert(&mut self, source: Source, now: Duration, handle: T) -> (u64, Option<T>) {
         self.last_id += 1;
         let entry = Entry {

@@ -1,4 +1,5 @@
-//! Limits the number of async tasks. Each task holds a permit, and ends when that permit is evicted. `core/table.rs` chooses which one to evict.
+//! Limits the number of async tasks. Each task holds a permit, and ends when that permit is evicted.
+//! `core/table.rs` chooses which one to evict.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -57,7 +58,8 @@ impl FairPermit {
         self.evicted.is_cancelled()
     }
 
-    /// Runs `work` to completion, or returns `None` when the permit is evicted. If it is already evicted, `work` does not start.
+    /// Runs `work` to completion, or returns `None` when the permit is evicted. If it is already evicted,
+    /// `work` does not start.
     pub async fn run_until_evicted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;

@@ -1,4 +1,7 @@
-//! Keeps a plain container's default route and ports on a node-local network, as in Swarm. Docker assigns both to the first network, by name, that has a gateway, so the container's overlay endpoints must have none. A driver option requests this. Docker stores it with the container, and passes it to Skep's driver at every start.
+//! Keeps a plain container's default route and ports on a node-local network, as in Swarm. Docker assigns
+//! both to the first network, by name, that has a gateway, so the container's overlay endpoints must have
+//! none. A driver option requests this. Docker stores it with the container, and passes it to Skep's driver
+//! at every start.
 
 use hyper::StatusCode;
 use serde_json::{Map, Value};
@@ -8,7 +11,8 @@ use crate::Api;
 use crate::daemon::ApiError;
 use crate::overlays::known_networks;
 
-/// Whether one of the networks has a gateway and is not an overlay. `endpoints` is keyed by network name or id.
+/// Whether one of the networks has a gateway and is not an overlay. `endpoints` is keyed by network name or
+/// id.
 pub async fn has_local_gateway(api: &Api, mode: Option<&str>, endpoints: &Value) -> Result<bool, ApiError> {
     let local_networks = known_networks(api.daemon.as_ref());
     let names = endpoints.as_object().into_iter().flat_map(Map::keys);
@@ -33,7 +37,8 @@ pub async fn has_local_gateway(api: &Api, mode: Option<&str>, endpoints: &Value)
     Ok(false)
 }
 
-/// Asks the driver to give the endpoint no gateway. Options of a wrong type are left for the Engine to reject.
+/// Asks the driver to give the endpoint no gateway. Options of a wrong type are left for the Engine to
+/// reject.
 pub fn omit_gateway(endpoint: &mut Value) {
     let options = &mut endpoint["DriverOpts"];
     if options.is_null() || options.is_object() {

@@ -1,4 +1,5 @@
-//! Rewrites the Engine's responses to `docker ps` and `inspect`, so that they show swarm networks instead of the local networks that represent them.
+//! Rewrites the Engine's responses to `docker ps` and `inspect`, so that they show swarm networks instead of
+//! the local networks that represent them.
 
 use hyper::StatusCode;
 use serde_json::Value;

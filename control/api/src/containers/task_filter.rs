@@ -1,5 +1,5 @@
-//! The filter `is-task` of `docker ps`: lists either the containers of tasks or all other containers. The Engine does not know which
-//! containers belong to tasks, so Skep applies this filter itself.
+//! The filter `is-task` of `docker ps`: lists either the containers of tasks or all other containers. The
+//! Engine does not know which containers belong to tasks, so Skep applies this filter itself.
 
 use http_body_util::BodyExt;
 use hyper::StatusCode;

@@ -1,6 +1,6 @@
-//! Rewrites the JSON of `docker run`, `create` and `network connect` for overlay networks. Reads the networks, aliases and fixed
-//! addresses (`--ip`), and inserts the address that the swarm chose. Also replaces a mount of `/var/run/docker.sock` with Skep's
-//! socket (label `skep.docker-socket`).
+//! Rewrites the JSON of `docker run`, `create` and `network connect` for overlay networks. Reads the
+//! networks, aliases and fixed addresses (`--ip`), and inserts the address that the swarm chose. Also
+//! replaces a mount of `/var/run/docker.sock` with Skep's socket (label `skep.docker-socket`).
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,8 @@ pub fn is_predefined(network: &str) -> bool {
         || network.starts_with("container:")
 }
 
-/// Renames the fields that this module reads to their spelling in Docker's API reference. Go matches field names case-insensitively.
+/// Renames the fields that this module reads to their spelling in Docker's API reference. Go matches field
+/// names case-insensitively.
 pub fn normalize_create_keys(body: &mut Value) {
     normalize_keys(
         Some(body),
@@ -97,7 +98,8 @@ fn is_endpoint(value: &Value) -> bool {
     is_object_or_absent(value) && is_object_or_absent(&value["IPAMConfig"])
 }
 
-/// Whether the fields that Skep reads and writes in a create body have the API's types. Skep would overwrite a field of another type.
+/// Whether the fields that Skep reads and writes in a create body have the API's types. Skep would overwrite
+/// a field of another type.
 pub fn is_create_body(body: &Value) -> bool {
     let networking = &body["NetworkingConfig"];
     let endpoints = &networking["EndpointsConfig"];
@@ -163,7 +165,8 @@ pub fn parse_endpoint_request(network: &str, endpoint: &Value) -> EndpointReques
     }
 }
 
-/// Parses `NAME:ALIAS`, and `/NAME:/CONTAINER/ALIAS`, which tools copy from `docker inspect`. A link without an alias adds no name.
+/// Parses `NAME:ALIAS`, and `/NAME:/CONTAINER/ALIAS`, which tools copy from `docker inspect`. A link without
+/// an alias adds no name.
 fn links(list: &Value) -> BTreeMap<String, String> {
     let parse = |link: &Value| {
         let (name, alias) = link.as_str()?.split_once(':')?;
@@ -173,7 +176,8 @@ fn links(list: &Value) -> BTreeMap<String, String> {
     list.as_array().into_iter().flatten().filter_map(parse).collect()
 }
 
-/// The names that a container has on all its networks. `config` is a create body, or `Config` of an inspected container.
+/// The names that a container has on all its networks. `config` is a create body, or `Config` of an inspected
+/// container.
 pub fn names(name: &str, config: &Value) -> Vec<String> {
     let hostname = config["Hostname"].as_str().unwrap_or("");
     let mut names = vec![name.to_string(), hostname.to_string()];
@@ -182,7 +186,8 @@ pub fn names(name: &str, config: &Value) -> Vec<String> {
     names
 }
 
-/// Writes the attachments into a create body: the Engine's ids and names of the local networks, and static addresses.
+/// Writes the attachments into a create body: the Engine's ids and names of the local networks, and static
+/// addresses.
 pub fn write_attachments(body: &mut Value, attachments: &[NewAttachment]) {
     for attachment in attachments {
         let host = member_object(body, "HostConfig");
@@ -212,7 +217,8 @@ pub fn set_addresses(endpoint: &mut Value, addresses: &Addresses) {
     }
 }
 
-/// Removes and returns all endpoints of a create body except that of `NetworkMode`. Engines below API 1.44 accept only one.
+/// Removes and returns all endpoints of a create body except that of `NetworkMode`. Engines below API 1.44
+/// accept only one.
 pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Value)> {
     let given = body.pointer("/NetworkingConfig/EndpointsConfig");
     if given

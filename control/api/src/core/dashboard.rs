@@ -1,4 +1,6 @@
-//! Builds the snapshot of the swarm that the dashboard shows (`GET /skep/watch`). Selects the tasks and fields to include, and finds the changes since the previous snapshot. `load.rs` computes CPU, memory and traffic.
+//! Builds the snapshot of the swarm that the dashboard shows (`GET /skep/watch`). Selects the tasks and
+//! fields to include, and finds the changes since the previous snapshot. `load.rs` computes CPU, memory and
+//! traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -241,7 +243,8 @@ fn rule_hosts(rule: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns all tasks that have not ended, and the newest ended task of each slot. Tasks that never had a slot are left out.
+/// Returns all tasks that have not ended, and the newest ended task of each slot. Tasks that never had a slot
+/// are left out.
 fn visible_tasks(state: &ClusterState) -> Vec<&Arc<Task>> {
     let mut live = Vec::new();
     let mut ended: BTreeMap<(&str, SlotKey), &Arc<Task>> = BTreeMap::new();

@@ -1,6 +1,6 @@
-//! Emulates or refuses features that a client expects but the node's older Docker Engine lacks. The features are annotations, health
-//! checks, stop signals, MAC addresses, network names and `docker volume prune`. Returns the error "... needs version ... of the
-//! Docker Engine's API".
+//! Emulates or refuses features that a client expects but the node's older Docker Engine lacks. The features
+//! are annotations, health checks, stop signals, MAC addresses, network names and `docker volume prune`.
+//! Returns the error "... needs version ... of the Docker Engine's API".
 //!
 //! Clients of Skep use at least version 1.44 ([`super::version`]), but the Engine may know only 1.41.
 
@@ -16,7 +16,8 @@ pub const MULTIPLE_ENDPOINTS: ApiVersion = UNIQUE_NETWORK_NAMES;
 /// Since this version, `docker volume prune` keeps named volumes.
 pub const PRUNE_KEEPS_NAMED_VOLUMES: ApiVersion = ApiVersion::v1(42);
 
-/// Options that an older Engine silently ignores: the path in a create body, the first minor version with support, and a description. A client that knew the Engine's version would reject them itself.
+/// Options that an older Engine silently ignores: the path in a create body, the first minor version with
+/// support, and a description. A client that knew the Engine's version would reject them itself.
 const VERSIONED_OPTIONS: [(&str, u32, &str); 2] = [
     ("/HostConfig/Annotations", 43, "an annotation"),
     (
@@ -58,7 +59,8 @@ pub fn with_check_duplicate(body: &[u8]) -> Option<Vec<u8>> {
     with_member(body, "CheckDuplicate", Value::Bool(true))
 }
 
-/// Copies the MAC address of a new container's first endpoint to the container itself, where older Engines expect it.
+/// Copies the MAC address of a new container's first endpoint to the container itself, where older Engines
+/// expect it.
 pub fn move_mac_address(body: &mut Value) {
     let none = Map::new();
     let mode = body.pointer("/HostConfig/NetworkMode").and_then(Value::as_str);

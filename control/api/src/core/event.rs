@@ -1,6 +1,6 @@
-//! Turns changes of services, nodes, networks, secrets and configs into entries for `docker events`. The entries have attributes such
-//! as `replicas.old` and `state.new`. The attribute names come from moby (daemon/cluster, daemon/events.go). Also matches events
-//! against filters. `events.rs` serves the stream.
+//! Turns changes of services, nodes, networks, secrets and configs into entries for `docker events`. The
+//! entries have attributes such as `replicas.old` and `state.new`. The attribute names come from moby
+//! (daemon/cluster, daemon/events.go). Also matches events against filters. `events.rs` serves the stream.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,8 @@ impl Event {
     }
 }
 
-/// Returns the events for the transition from `old` to `new`. Removals get the timestamp `now`; other events get their record's.
+/// Returns the events for the transition from `old` to `new`. Removals get the timestamp `now`; other events
+/// get their record's.
 pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Event> {
     let mut events = diff("network", &old.networks, &new.networks, now, &network);
     events.extend(diff("node", &old.nodes, &new.nodes, now, &node));
@@ -77,7 +78,8 @@ pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Ev
     events
 }
 
-/// Returns an event's timestamp and attributes, given the previous and the current record. `None` if the change needs no event.
+/// Returns an event's timestamp and attributes, given the previous and the current record. `None` if the
+/// change needs no event.
 type Describe<T> = dyn Fn(Option<&T>, &T) -> Option<(Timestamp, BTreeMap<String, String>)>;
 
 fn diff<T: PartialEq>(

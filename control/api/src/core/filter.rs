@@ -1,6 +1,6 @@
-//! Parses filters (`--filter` of `docker ... ls` and `prune`), which clients send as `{"key":["v"]}` or `{"key":{"v":true}}`. A value
-//! matches exactly, by prefix, or as a label. Returns the error "invalid filter". The filters of each kind of object are in that
-//! object's file, such as `services.rs`.
+//! Parses filters (`--filter` of `docker ... ls` and `prune`), which clients send as `{"key":["v"]}` or
+//! `{"key":{"v":true}}`. A value matches exactly, by prefix, or as a label. Returns the error "invalid
+//! filter". The filters of each kind of object are in that object's file, such as `services.rs`.
 
 use std::collections::BTreeMap;
 

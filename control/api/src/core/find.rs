@@ -1,5 +1,5 @@
-//! Finds the service, task, node, network, secret, config or floating IP that a user named. Tries the full id, then the name, then
-//! an id prefix. Returns the errors "... not found" and "... is ambiguous".
+//! Finds the service, task, node, network, secret, config or floating IP that a user named. Tries the full
+//! id, then the name, then an id prefix. Returns the errors "... not found" and "... is ambiguous".
 
 use std::sync::Arc;
 

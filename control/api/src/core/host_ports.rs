@@ -1,5 +1,5 @@
-//! Adds the ports of containers on overlays to `docker ps`, `docker inspect` and `docker port`. The Engine shows only the mappings of
-//! its built-in network drivers.
+//! Adds the ports of containers on overlays to `docker ps`, `docker inspect` and `docker port`. The Engine
+//! shows only the mappings of its built-in network drivers.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +24,9 @@ pub fn add_published(container: &mut Value, by_endpoint: &BTreeMap<String, Vec<H
     }
 }
 
-/// Adds the exposed ports that have no mapping to an inspect response. Proxies such as Traefik find a container's port there.
-/// `is_external_overlay` gets a network id. Swarm shows no ports for containers that have only internal networks.
+/// Adds the exposed ports that have no mapping to an inspect response. Proxies such as Traefik find a
+/// container's port there. `is_external_overlay` gets a network id. Swarm shows no ports for containers that
+/// have only internal networks.
 pub fn add_exposed(container: &mut Value, is_external_overlay: impl Fn(&str) -> bool) {
     let endpoints = container["NetworkSettings"]["Networks"]
         .as_object()

@@ -1,5 +1,5 @@
-//! Validates a service's image name, `[domain/]path[:tag][@digest]`, with the grammar of distribution/reference. `services.rs`
-//! returns the error "is not a valid repository/tag".
+//! Validates a service's image name, `[domain/]path[:tag][@digest]`, with the grammar of
+//! distribution/reference. `services.rs` returns the error "is not a valid repository/tag".
 
 use std::sync::LazyLock;
 

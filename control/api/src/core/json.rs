@@ -1,4 +1,5 @@
-//! Parses the JSON of requests as Go does: field names are case-insensitive, and `null` means absent. Reports missing fields, and "invalid JSON: ..." with the field's path. `control/model/src/json.rs` writes JSON.
+//! Parses the JSON of requests as Go does: field names are case-insensitive, and `null` means absent. Reports
+//! missing fields, and "invalid JSON: ..." with the field's path. `control/model/src/json.rs` writes JSON.
 
 use std::fmt;
 
@@ -146,7 +147,8 @@ struct Members {
 }
 
 impl Members {
-    /// For a struct, renames the members to the exact spelling in `fields`. For a map (`fields` is empty), keeps the user's keys.
+    /// For a struct, renames the members to the exact spelling in `fields`. For a map (`fields` is empty),
+    /// keeps the user's keys.
     fn new(mut members: Map<String, Value>, fields: &[&str]) -> Members {
         members.retain(|_, value| !value.is_null());
         let mut named: Vec<(String, Value)> = Vec::with_capacity(members.len());
@@ -207,7 +209,8 @@ impl<'de> SeqAccess<'de> for Elements {
     }
 }
 
-/// Sets the field `name` in the JSON object `body`, replacing it in any letter case. Returns `None` if `body` is not an object.
+/// Sets the field `name` in the JSON object `body`, replacing it in any letter case. Returns `None` if `body`
+/// is not an object.
 pub fn with_member(body: &[u8], name: &str, value: Value) -> Option<Vec<u8>> {
     let Ok(Value::Object(mut members)) = serde_json::from_slice(body) else {
         return None;

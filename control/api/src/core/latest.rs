@@ -1,10 +1,12 @@
-//! Holds the newest version of a value, and the event that describes the last change. Each reader catches up at its own pace.
+//! Holds the newest version of a value, and the event that describes the last change. Each reader catches up
+//! at its own pace.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The latest version of a value. Most readers have the previous version, so the event for that step is encoded once and shared.
+/// The latest version of a value. Most readers have the previous version, so the event for that step is
+/// encoded once and shared.
 pub struct Latest<T> {
     pub current: Arc<T>,
     previous: Option<(Arc<T>, Bytes)>,
@@ -33,7 +35,8 @@ impl<T> Latest<T> {
         }
     }
 
-    /// Returns the successor that holds `new`. `event` encodes the change. If it returns `None`, nothing changed and there is no successor.
+    /// Returns the successor that holds `new`. `event` encodes the change. If it returns `None`, nothing
+    /// changed and there is no successor.
     pub fn next(&self, new: T, event: impl Fn(&T, &T) -> Option<Bytes>) -> Option<Self> {
         let event = event(&self.current, &new)?;
         Some(Latest {
@@ -42,7 +45,8 @@ impl<T> Latest<T> {
         })
     }
 
-    /// Returns the event that brings a reader from `seen` up to date. Every reader starts from the initial value.
+    /// Returns the event that brings a reader from `seen` up to date. Every reader starts from the initial
+    /// value.
     pub fn event_since(&self, seen: &Arc<T>, event: impl Fn(&T, &T) -> Option<Bytes>) -> Option<Bytes> {
         let (before, step) = self.previous.as_ref()?;
         if Arc::ptr_eq(seen, &self.current) {

@@ -1,4 +1,6 @@
-//! Computes the load figures for the dashboard, as rates between two measurements of each node (`agent/monitoring/src/stats/`). The figures are rounded to the displayed precision, so that only visible changes are sent.
+//! Computes the load figures for the dashboard, as rates between two measurements of each node
+//! (`agent/monitoring/src/stats/`). The figures are rounded to the displayed precision, so that only visible
+//! changes are sent.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +43,8 @@ pub fn load(before: &Measurements, now: &Measurements, previous: Option<&Load>) 
     }
 }
 
-/// Encodes the changes from `old` to `new`. An event is sent even if nothing changed, because each one extends the dashboard's charts.
+/// Encodes the changes from `old` to `new`. An event is sent even if nothing changed, because each one
+/// extends the dashboard's charts.
 pub fn delta_event(old: &Load, new: &Load) -> String {
     let mut text = String::from("{");
     push_changes(&mut text, "nodes", &old.nodes, &new.nodes);
@@ -80,7 +83,8 @@ fn task(old: &TaskUsageStats, new: &TaskUsageStats, seconds: f64) -> Value {
     })
 }
 
-/// The number of CPUs in use, to two significant digits: 0.07, 1.5, 12. `old` and `new` are CPU times in nanoseconds.
+/// The number of CPUs in use, to two significant digits: 0.07, 1.5, 12. `old` and `new` are CPU times in
+/// nanoseconds.
 fn cpu_usage(old: u64, new: u64, seconds: f64) -> f64 {
     let used = new.saturating_sub(old) as f64 / NANOS_PER_SECOND / seconds;
     let scale = match used {

@@ -1,4 +1,6 @@
-//! Hides the local Docker networks that represent the swarm's networks on this node. All network data from the Engine passes through here. Replaces a local network's id with the swarm network's id in `docker ps`, `docker inspect` and `docker events`, and finds a network by either id.
+//! Hides the local Docker networks that represent the swarm's networks on this node. All network data from
+//! the Engine passes through here. Replaces a local network's id with the swarm network's id in `docker ps`,
+//! `docker inspect` and `docker events`, and finds a network by either id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +40,8 @@ impl LocalNetworks {
         self.to_swarm.get(engine_id).map(String::as_str)
     }
 
-    /// Returns the Engine id of an overlay's local network, if it exists on this node. `reference` is a swarm id or name.
+    /// Returns the Engine id of an overlay's local network, if it exists on this node. `reference` is a swarm
+    /// id or name.
     pub fn engine_id(&self, reference: &str) -> Option<String> {
         let overlay = self.find_exact(reference)?;
         let (engine_id, _) = self
@@ -102,7 +105,8 @@ impl LocalNetworks {
         }
     }
 
-    /// Rewrites an Engine event. Returns false if clients must not see it, as for the creation or removal of a local network.
+    /// Rewrites an Engine event. Returns false if clients must not see it, as for the creation or removal of
+    /// a local network.
     pub fn rewrite_event(&self, event: &mut Value) -> bool {
         if event["Type"] != "network" {
             return true;

@@ -1,7 +1,9 @@
-//! Formats the lines of `docker service logs` with their timestamps (`--timestamps`), details such as the task's id (`--details`), and
-//! frame headers. Also drops lines that the Engine repeats after an interruption.
+//! Formats the lines of `docker service logs` with their timestamps (`--timestamps`), details such as the
+//! task's id (`--details`), and frame headers. Also drops lines that the Engine repeats after an
+//! interruption.
 //!
-//! A frame has one byte for the stream (1 is stdout, 2 is stderr), three zero bytes, a four-byte big-endian length, and one log line.
+//! A frame has one byte for the stream (1 is stdout, 2 is stderr), three zero bytes, a four-byte big-endian
+//! length, and one log line.
 
 use skep_model::{Task, Timestamp};
 
@@ -12,11 +14,13 @@ pub const STDOUT: u8 = 1;
 pub const STDERR: u8 = 2;
 /// The stream of server errors. A client exits with such a message as its error.
 pub const SYSTEM_ERROR: u8 = 3;
-/// The Engine splits longer lines, and each part has its own timestamp and details (moby daemon/logger/copier.go).
+/// The Engine splits longer lines, and each part has its own timestamp and details (moby
+/// daemon/logger/copier.go).
 const MAX_LINE_SIZE: usize = 16 << 10;
 /// The max size of an incomplete line. A worker could announce a frame of 4 GiB.
 const MAX_BUFFERED: usize = 4 << 20;
-/// A larger backward step in timestamps, in nanoseconds, means that the clock was set rather than that two streams raced.
+/// A larger backward step in timestamps, in nanoseconds, means that the clock was set rather than that two
+/// streams raced.
 const MAX_REORDERING: Timestamp = 1_000_000_000;
 
 /// The `key=value` pairs that identify the task on each line.
@@ -31,7 +35,8 @@ pub fn details(task: &Task) -> Vec<String> {
 /// The format of one task's log lines.
 #[derive(Clone, Debug)]
 pub struct LogFormat {
-    /// Empty if the client requested no details. Otherwise each line from the Engine starts with its own details, which may be empty.
+    /// Empty if the client requested no details. Otherwise each line from the Engine starts with its own
+    /// details, which may be empty.
     pub details: Vec<String>,
     /// The Engine's lines start with a timestamp.
     pub engine_timestamps: bool,
@@ -140,7 +145,8 @@ impl Rewriter {
         out
     }
 
-    /// Prepares for a new stream that starts at the last line read. Returns the `since` parameter for the Engine, or `None` if no line with a timestamp has been read yet.
+    /// Prepares for a new stream that starts at the last line read. Returns the `since` parameter for the
+    /// Engine, or `None` if no line with a timestamp has been read yet.
     pub fn resume(&mut self) -> Option<String> {
         self.buffer.clear();
         self.cursor.repeated = self.cursor.lines;

@@ -1,4 +1,5 @@
-//! Generates a name for a service that is created without one: `adjective_surname`, as in Swarm. Contains the word lists.
+//! Generates a name for a service that is created without one: `adjective_surname`, as in Swarm. Contains the
+//! word lists.
 
 const ADJECTIVES: [&str; 16] = [
     "amber", "brisk", "calm", "daring", "earnest", "fluent", "gentle", "honest", "keen", "lucid", "merry",
@@ -9,7 +10,8 @@ const SURNAMES: [&str; 16] = [
     "lovelace", "noether", "perlman", "shannon", "turing", "wilson",
 ];
 
-/// Generates a name that is not `is_taken`, from the random number `seed`. Appends a number once all plain names are taken.
+/// Generates a name that is not `is_taken`, from the random number `seed`. Appends a number once all plain
+/// names are taken.
 pub fn generate(seed: u64, is_taken: impl Fn(&str) -> bool) -> String {
     let pairs = (ADJECTIVES.len() * SURNAMES.len()) as u64;
     let start = seed % pairs;

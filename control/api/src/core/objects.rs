@@ -1,4 +1,5 @@
-//! Holds the objects that the web UI shows, as JSON text indexed by id. Computes the changes between two sets of objects.
+//! Holds the objects that the web UI shows, as JSON text indexed by id. Computes the changes between two sets
+//! of objects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

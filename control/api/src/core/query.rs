@@ -1,5 +1,5 @@
-//! Reads and writes query strings and percent-encoding. Decides which values of a flag such as `force` count as false. `response.rs`
-//! handles the flags that accept only true and false.
+//! Reads and writes query strings and percent-encoding. Decides which values of a flag such as `force` count
+//! as false. `response.rs` handles the flags that accept only true and false.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
@@ -70,7 +70,9 @@ pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// Percent-encodes a client-supplied name for the end of a path. Returns `None` for names such as `""`, `..` and `a//b`. No object has such a name, and a router that cleans paths, as Go's does, would route the request elsewhere.
+/// Percent-encodes a client-supplied name for the end of a path. Returns `None` for names such as `""`, `..`
+/// and `a//b`. No object has such a name, and a router that cleans paths, as Go's does, would route the
+/// request elsewhere.
 pub fn encode_name(name: &str) -> Option<String> {
     let is_clean = name.split('/').all(|part| !matches!(part, "" | "." | ".."));
     is_clean.then(|| encode(name))

@@ -1,5 +1,5 @@
-//! Rules for requests about task containers on other nodes. Resolves names such as `web.3` to a container, decides which requests this
-//! node may send, and builds a `docker events` entry for each request.
+//! Rules for requests about task containers on other nodes. Resolves names such as `web.3` to a container,
+//! decides which requests this node may send, and builds a `docker events` entry for each request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use skep_orchestrator::state::{ClusterState, is_wanted};
 
 use super::event::Event;
 
-/// The id length that `docker ps` shows. A shorter hex string, such as `cafe`, could be the name of a container that scripts stop on every host.
+/// The id length that `docker ps` shows. A shorter hex string, such as `cafe`, could be the name of a
+/// container that scripts stop on every host.
 const SHORT_ID_LEN: usize = 12;
 /// The length of task and node ids.
 const SWARM_ID_LEN: usize = 25;
@@ -43,7 +44,8 @@ pub fn task_container_id(task: &Task) -> &str {
     container.map_or("", |container| &container.container_id)
 }
 
-/// Finds the task whose container `reference` names. Among several in one slot, prefers the newest running task, then the newest.
+/// Finds the task whose container `reference` names. Among several in one slot, prefers the newest running
+/// task, then the newest.
 pub fn find_task<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc<Task>> {
     let mut tasks = state.tasks.values();
     if is_container_id(reference) {
@@ -59,7 +61,8 @@ pub fn find_task<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc
     })
 }
 
-/// Finds the task that `skep forward` connects to. `reference` names a task, a container or a service. For a service, picks a running task, preferably on this node.
+/// Finds the task that `skep forward` connects to. `reference` names a task, a container or a service. For a
+/// service, picks a running task, preferably on this node.
 ///
 /// # Errors
 /// There is no such running task. The message is shown to users.
@@ -100,7 +103,8 @@ pub fn local_container_name(items: &Assignments, node_id: &str, reference: &str)
     found.map(|task| task.name(node_id))
 }
 
-/// Whether clients on other nodes may make this container request. `action` is the path after the container's id.
+/// Whether clients on other nodes may make this container request. `action` is the path after the container's
+/// id.
 pub fn is_allowed(method: &str, action: &[&str]) -> bool {
     matches!(
         (method, action),

@@ -1,4 +1,5 @@
-//! Sums the network flows of all nodes by service, for the traffic view of the web UI. `flows.rs` collects the flows.
+//! Sums the network flows of all nodes by service, for the traffic view of the web UI. `flows.rs` collects
+//! the flows.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use super::objects::{Objects, encode_objects, push_changes};
 
 /// The max number of service pairs. Further pairs are ignored.
 const MAX_EDGES: usize = 2000;
-/// A pair is removed after this many ticks without a packet, so that pairs with occasional traffic do not flicker.
+/// A pair is removed after this many ticks without a packet, so that pairs with occasional traffic do not
+/// flicker.
 const MAX_IDLE_TICKS: u32 = 3;
 /// Significant bits of reported values: steps of about a tenth.
 const SIGNIFICANT_BITS: u32 = 3;
@@ -60,7 +62,8 @@ impl Traffic {
         }
     }
 
-    /// Updates the averages and returns the edges to report. Call once a second. `previous` is the previous result.
+    /// Updates the averages and returns the edges to report. Call once a second. `previous` is the previous
+    /// result.
     pub fn tick(&mut self, previous: &Objects) -> Objects {
         self.0.retain(|_, edge| edge.idle_ticks < MAX_IDLE_TICKS);
         let edges = self.0.iter_mut().map(|((from, to), edge)| {
@@ -113,7 +116,8 @@ pub fn delta_event(old: &Objects, new: &Objects) -> Option<String> {
     has_changed.then_some(text)
 }
 
-/// Both nodes see a packet between them, so it counts only on the source node. External packets count on the destination node.
+/// Both nodes see a packet between them, so it counts only on the source node. External packets count on the
+/// destination node.
 fn should_count(flow: &Flow) -> bool {
     let mut ends = [&flow.from.node, &flow.to.node].into_iter();
     let counting_node = ends.find(|node| !node.is_empty());

@@ -1,6 +1,6 @@
-//! Refuses the Swarm features that Skep does not have yet ("... is not supported by Skep yet"). Examples are plugin services, cluster
-//! volumes, credential specs, secret drivers, external certificate authorities and `--ca-cert`. Ignoring such a feature would give
-//! users something other than what they asked for.
+//! Refuses the Swarm features that Skep does not have yet ("... is not supported by Skep yet"). Examples are
+//! plugin services, cluster volumes, credential specs, secret drivers, external certificate authorities and
+//! `--ca-cert`. Ignoring such a feature would give users something other than what they asked for.
 
 use serde::Deserialize;
 use serde_json::Value;

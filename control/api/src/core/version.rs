@@ -1,5 +1,5 @@
-//! Defines the API versions that Skep accepts ("client version ... is too old"), advertises, and uses with the Docker Engine.
-//! `version_gate.rs` handles the options that a version lacks.
+//! Defines the API versions that Skep accepts ("client version ... is too old"), advertises, and uses with
+//! the Docker Engine. `version_gate.rs` handles the options that a version lacks.
 
 use std::fmt;
 
@@ -38,7 +38,8 @@ impl fmt::Display for ApiVersion {
     }
 }
 
-/// A version outside of [`MIN_VERSION`]`..=`[`MAX_VERSION`]. The texts are those of moby daemon/server/middleware/version.go.
+/// A version outside of [`MIN_VERSION`]`..=`[`MAX_VERSION`]. The texts are those of moby
+/// daemon/server/middleware/version.go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutOfRange {
     #[error(

@@ -1,4 +1,7 @@
-//! Ignores service options that are newer than the client's API version, such as sysctls, capabilities, ulimits and jobs. moby ignores them too (daemon/server/router/swarm/helpers.go adjustForAPIVersion). Responses are the same for all versions. `engine_compat.rs` handles options that an older Docker Engine lacks.
+//! Ignores service options that are newer than the client's API version, such as sysctls, capabilities,
+//! ulimits and jobs. moby ignores them too (daemon/server/router/swarm/helpers.go adjustForAPIVersion).
+//! Responses are the same for all versions. `engine_compat.rs` handles options that an older Docker Engine
+//! lacks.
 
 use skep_model::{ContainerSpec, Placement, ResourceRequirements, ServiceMode, ServiceSpec};
 

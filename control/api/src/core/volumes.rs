@@ -1,4 +1,6 @@
-//! Builds a volume's row in `skep volume ls`. The row shows the volume's node and size, the services that use the volume on that node, its standby, its last backup, and why it cannot be moved. Also builds the `docker events` entry for the removal of a volume on another node.
+//! Builds a volume's row in `skep volume ls`. The row shows the volume's node and size, the services that use
+//! the volume on that node, its standby, its last backup, and why it cannot be moved. Also builds the
+//! `docker events` entry for the removal of a volume on another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +19,8 @@ use skep_orchestrator::volume_data::local;
 use super::event::Event;
 use super::moves::failed_precondition;
 
-/// The rows for one node. `listed` is the Engine's list of volumes. `inventory` is absent if the node did not measure its volumes.
+/// The rows for one node. `listed` is the Engine's list of volumes. `inventory` is absent if the node did not
+/// measure its volumes.
 pub fn rows(
     state: &ClusterState,
     node: &Node,
@@ -129,7 +132,8 @@ fn running_services<'a>(state: &'a ClusterState, node: &Node, volume: &str) -> B
     users.map(|task| task.service.name.as_str()).collect()
 }
 
-/// The event that the manager emits when it removes a volume on another node. That node has the Engine's own event. `uid` is the requesting user's, if known.
+/// The event that the manager emits when it removes a volume on another node. That node has the Engine's own
+/// event. `uid` is the requesting user's, if known.
 pub fn removal_event(node: &Node, volume: &str, uid: Option<u32>, at: Timestamp) -> Event {
     let mut attributes = BTreeMap::from([
         ("node".to_string(), node_name(node).to_string()),

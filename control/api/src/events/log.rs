@@ -1,4 +1,5 @@
-//! Keeps the swarm's recent events for `docker events --since`, and hands new events to all clients that listen.
+//! Keeps the swarm's recent events for `docker events --since`, and hands new events to all clients that
+//! listen.
 
 use std::collections::VecDeque;
 
@@ -38,7 +39,8 @@ impl EventLog {
         }
     }
 
-    /// Subscribes to new events. Also returns past events if the client gave a time. No event is duplicated or lost between the two.
+    /// Subscribes to new events. Also returns past events if the client gave a time. No event is duplicated
+    /// or lost between the two.
     pub(super) fn subscribe(&self, span: TimeRange) -> (Vec<Event>, broadcast::Receiver<Event>) {
         let history = self.history.lock();
         let wants_history = span.since.is_some() || span.until.is_some();

@@ -1,4 +1,5 @@
-//! Closes a listening socket without losing the clients that wait in its backlog. A plain close would reset their connections, and the clients would get an empty response.
+//! Closes a listening socket without losing the clients that wait in its backlog. A plain close would reset
+//! their connections, and the clients would get an empty response.
 
 use std::io;
 use std::net::Shutdown;
@@ -9,7 +10,8 @@ use tokio::net::{UnixListener, UnixStream};
 /// Refuses new connections, and returns those that were waiting to be accepted.
 pub fn close(listener: UnixListener) -> io::Result<Vec<UnixStream>> {
     let listener = listener.into_std()?;
-    // After shutdown(2), Linux refuses to connect to a Unix socket but keeps its queue. Only a stream has a method for that call.
+    // After shutdown(2), Linux refuses to connect to a Unix socket but keeps its queue. Only a stream has a
+    // method for that call.
     let socket = std::os::unix::net::UnixStream::from(listener.as_fd().try_clone_to_owned()?);
     socket.shutdown(Shutdown::Read)?;
     let mut waiting = Vec::new();

@@ -1,7 +1,9 @@
-//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer") and the size limit for responses. Rereads the Engine's version regularly. The agent's own calls are in `agent/docker/src/engine.rs`.
+//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of
+//! this node did not answer") and the size limit for responses. Rereads the Engine's version regularly. The
+//! agent's own calls are in `agent/docker/src/engine.rs`.
 //!
-//! Each request has its own connection, because hijacked and endless streams would block a pool. With a new connection for each
-//! request, Skep also notices a restart of the Engine at once.
+//! Each request has its own connection, because hijacked and endless streams would block a pool. With a new
+//! connection for each request, Skep also notices a restart of the Engine at once.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,7 +28,9 @@ use crate::response::{Body, BoxError, api_error, empty_body, full_body};
 
 /// How long the Engine may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for requests that Skep makes on behalf of a client. A busy Engine may be very slow, and its own clients would wait too, so this only ends requests whose clients have left. Forwarded requests have no timeout.
+/// The timeout for requests that Skep makes on behalf of a client. A busy Engine may be very slow, and its
+/// own clients would wait too, so this only ends requests whose clients have left. Forwarded requests have no
+/// timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the Engine's version is cached. The Engine may be upgraded at any time.
 const VERSION_TTL: Duration = Duration::from_secs(30);
@@ -169,7 +173,8 @@ impl Engine {
         self.version_cache.lock().range
     }
 
-    /// The Engine's version range. Waits for the Engine only if nothing is cached. A stale value is refreshed in the background.
+    /// The Engine's version range. Waits for the Engine only if nothing is cached. A stale value is refreshed
+    /// in the background.
     pub async fn version_range(&self) -> Result<EngineRange, EngineError> {
         let VersionCache {
             requested_at: asked,
@@ -215,7 +220,8 @@ pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
     read_at_most(body, path, MAX_RESPONSE_SIZE).await
 }
 
-/// The max size of another node's response. A worker is not trusted, and JSON grows many times when it is parsed.
+/// The max size of another node's response. A worker is not trusted, and JSON grows many times when it is
+/// parsed.
 pub const MAX_NODE_RESPONSE: usize = 4 << 20;
 
 /// Reads a whole response of another node.
@@ -264,14 +270,16 @@ mod tests {
             sleep(Duration::from_secs(60)).await;
             let response = format!("HTTP/1.1 200 OK\r\n\r\n{{\"ApiVersion\":\"1.{minor}\"}}");
             stream.write_all(response.as_bytes()).await.unwrap();
-            // Dropping the stream is not enough: a program that another test is starting holds a copy of the socket until its `exec`.
+            // Dropping the stream is not enough: a program that another test is starting holds a copy of the
+            // socket until its `exec`.
             stream.shutdown().await.unwrap();
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_engine_fails_no_request_and_delays_only_the_first() {
-        // The paused clock jumps to the next timer even while bytes wait in a socket. This timer keeps the jumps short.
+        // The paused clock jumps to the next timer even while bytes wait in a socket. This timer keeps the
+        // jumps short.
         tokio::spawn(async {
             loop {
                 sleep(Duration::from_millis(100)).await;

@@ -1,4 +1,6 @@
-//! Keeps a connection open for a moment after the API has refused its request. A client that is still sending can then read the error. Closing before the whole body is read would reset the connection, and the client might never see the response.
+//! Keeps a connection open for a moment after the API has refused its request. A client that is still sending
+//! can then read the error. Closing before the whole body is read would reset the connection, and the client
+//! might never see the response.
 
 use std::io;
 use std::pin::Pin;
@@ -13,7 +15,8 @@ use tokio::time::{Sleep, sleep};
 /// How long input is read and discarded after the response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Set by the handler if the last response was an error, which may have been sent before the request body was read.
+/// Set by the handler if the last response was an error, which may have been sent before the request body was
+/// read.
 pub type RefusedFlag = Arc<AtomicBool>;
 
 pub struct Lingering<S> {

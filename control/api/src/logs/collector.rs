@@ -1,4 +1,5 @@
-//! Selects the tasks for `docker service logs`, and merges their logs. Writes the warning "incomplete log stream".
+//! Selects the tasks for `docker service logs`, and merges their logs. Writes the warning "incomplete log
+//! stream".
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -118,7 +119,8 @@ impl LogCollector {
         }
     }
 
-    /// Sends a following client a notice that a log is missing. The other logs continue, so the notice cannot wait for the end.
+    /// Sends a following client a notice that a log is missing. The other logs continue, so the notice cannot
+    /// wait for the end.
     pub(super) async fn report_missing(&self, task: &Task, error: &LogError) {
         let mut notice = Vec::new();
         let text = format!("{}\n", incomplete_warning(&[error.to_string()]));
@@ -127,7 +129,8 @@ impl LogCollector {
         self.send(notice).await;
     }
 
-    /// Ends an incomplete stream as Swarm does (swarmkit manager/logbroker/subscription.go Err, moby daemon/server/httputils/logstream). The CLI prints the earlier lines, then fails with this error.
+    /// Ends an incomplete stream as Swarm does (swarmkit manager/logbroker/subscription.go Err, moby
+    /// daemon/server/httputils/logstream). The CLI prints the earlier lines, then fails with this error.
     pub(super) async fn report_incomplete(&self, reasons: Vec<String>) {
         let text = format!(
             "Error grabbing logs: rpc error: code = Unknown desc = {}\n",

@@ -1,5 +1,5 @@
-//! Implements `docker service logs --follow`. Decides when to reopen an interrupted log, when to tell the client that lines are
-//! missing, and when a log has ended.
+//! Implements `docker service logs --follow`. Decides when to reopen an interrupted log, when to tell the
+//! client that lines are missing, and when a log has ended.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,7 +34,8 @@ enum Action {
     End,
 }
 
-/// Waits until the container has started, because before that the Engine ends the log at once. Gives up on the log of an ended task whose node is down.
+/// Waits until the container has started, because before that the Engine ends the log at once. Gives up on
+/// the log of an ended task whose node is down.
 fn next_action(state: &ClusterState, task: &Task) -> Action {
     let has_container = task.status.container.is_some();
     let is_over = has_ended(task);
@@ -61,7 +62,8 @@ struct Follower {
 }
 
 impl Follower {
-    /// `is_old`: the task was running before the request. `tail` applies only to such tasks; newer ones are read in full.
+    /// `is_old`: the task was running before the request. `tail` applies only to such tasks; newer ones are
+    /// read in full.
     fn new(collector: Arc<LogCollector>, task_id: String, is_old: bool) -> Follower {
         let mut query = collector.query.clone();
         query.set("timestamps", "1".to_string());
@@ -99,7 +101,8 @@ impl Follower {
         }
     }
 
-    /// Moves the query past the last stream. Returns whether that stream had lines or stayed open for a while.
+    /// Moves the query past the last stream. Returns whether that stream had lines or stayed open for a
+    /// while.
     fn advance(&mut self) -> bool {
         let has_lasted = self
             .opened

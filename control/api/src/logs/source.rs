@@ -1,5 +1,6 @@
-//! Reads one container's log from this node's Docker Engine or from another node. A removed container has an empty log. A request for
-//! another node's log goes through the leader. The log itself comes directly from the node to this manager.
+//! Reads one container's log from this node's Docker Engine or from another node. A removed container has an
+//! empty log. A request for another node's log goes through the leader. The log itself comes directly from
+//! the node to this manager.
 
 use std::path::Path;
 
@@ -58,7 +59,8 @@ impl Source {
     }
 }
 
-/// Streams the log of a container on the Engine at `socket`, for a remote manager. Passes the bytes to `send` unchanged, and stops when `send` returns false.
+/// Streams the log of a container on the Engine at `socket`, for a remote manager. Passes the bytes to `send`
+/// unchanged, and stops when `send` returns false.
 pub async fn container_log<F>(
     socket: &Path,
     container_id: &str,

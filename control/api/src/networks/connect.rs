@@ -1,5 +1,6 @@
-//! Handles `docker network connect` and `disconnect` for overlay networks. `connect` gets an address for the container from the swarm.
-//! If the container is running and is already on the network, `connect` fails with "is already attached to network".
+//! Handles `docker network connect` and `disconnect` for overlay networks. `connect` gets an address for the
+//! container from the swarm. If the container is running and is already on the network, `connect` fails with
+//! "is already attached to network".
 
 use hyper::body::Incoming;
 use hyper::{Method, StatusCode};
@@ -52,7 +53,8 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     if default_route::has_local_gateway(api, None, &container["NetworkSettings"]["Networks"]).await? {
         default_route::omit_gateway(&mut body["EndpointConfig"]);
     }
-    // Create the new attachment first. Without any, the node would remove the local network that the container's `NetworkMode` names.
+    // Create the new attachment first. Without any, the node would remove the local network that the
+    // container's `NetworkMode` names.
     let names = container::names(&container_name, &container["Config"]);
     let mut granted = containers::attach(api, request.clone(), &names).await;
     if is_attached {
@@ -71,7 +73,8 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     finish_connect(api, response, &attachment, &container_id).await
 }
 
-/// Detaches a stopped container from an overlay before it is reconnected. Docker does that itself for Swarm networks. For a local network, the Engine would keep the first endpoint settings.
+/// Detaches a stopped container from an overlay before it is reconnected. Docker does that itself for Swarm
+/// networks. For a local network, the Engine would keep the first endpoint settings.
 async fn detach_stopped(api: &Api, network_id: &str, container_id: &str) -> Result<(), ApiError> {
     if let Some(engine_id) = known_networks(api.daemon.as_ref()).engine_id(network_id) {
         let path = format!("/networks/{engine_id}/disconnect");

@@ -1,5 +1,6 @@
-//! Handles `docker network inspect`. Decides whether a name refers to a swarm network or a local network (`--scope`), and adds this
-//! node's containers. `core/dto/network.rs` and `network_members.rs` define the fields.
+//! Handles `docker network inspect`. Decides whether a name refers to a swarm network or a local network
+//! (`--scope`), and adds this node's containers. `core/dto/network.rs` and `network_members.rs` define the
+//! fields.
 
 use hyper::StatusCode;
 use serde_json::Value;
@@ -83,7 +84,8 @@ async fn inspect_overlay(
     Ok(response)
 }
 
-/// Describes the overlay with this node's containers, which the Engine lists on the local network. Omits them while the Engine is down.
+/// Describes the overlay with this node's containers, which the Engine lists on the local network. Omits them
+/// while the Engine is down.
 async fn with_containers(
     api: &Api,
     local_networks: &LocalNetworks,

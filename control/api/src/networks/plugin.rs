@@ -1,9 +1,9 @@
-//! Handles `docker network create` with a plugin's driver. If the network has local scope, the Docker Engine creates it. If it has
-//! swarm scope, Skep refuses it. Where Swarm would refuse the network too, Skep returns Swarm's error ("legacy plugin ... is not
-//! supported in swarm mode").
+//! Handles `docker network create` with a plugin's driver. If the network has local scope, the Docker Engine
+//! creates it. If it has swarm scope, Skep refuses it. Where Swarm would refuse the network too, Skep returns
+//! Swarm's error ("legacy plugin ... is not supported in swarm mode").
 //!
-//! Only the Engine knows whether a plugin exists and which scope its driver has. Its API has no query for either fact, so Skep infers
-//! both from the Engine's errors.
+//! Only the Engine knows whether a plugin exists and which scope its driver has. Its API has no query for
+//! either fact, so Skep infers both from the Engine's errors.
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
@@ -18,7 +18,8 @@ use crate::overlays::{NO_SWARM_MESSAGE, manager_for_scope};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
 use crate::response::{ApiResult, json as json_answer, not_implemented, rpc_error};
 
-/// The Engine's error for the scope `local` with a driver of global scope. It comes before the driver is called.
+/// The Engine's error for the scope `local` with a driver of global scope. It comes before the driver is
+/// called.
 const GLOBAL_DRIVER_MESSAGE: &str = "cannot downgrade network scope";
 
 /// Whether the network's driver is not built into the Engine. A configuration network has no driver.
@@ -27,7 +28,8 @@ pub fn uses_plugin_driver(request: &NetworkSpec) -> bool {
     !request.config_only && !built_in.contains(&request.driver.as_str())
 }
 
-/// Forwards the request to the Engine. If the network is meant for all nodes, returns the swarm's error instead.
+/// Forwards the request to the Engine. If the network is meant for all nodes, returns the swarm's error
+/// instead.
 pub async fn create(api: &Api, call: ApiRequest, body: Vec<u8>, request: &NetworkSpec) -> ApiResult {
     let membership = api.daemon.membership();
     let is_member = matches!(membership, Membership::Manager(..) | Membership::Worker(_));

@@ -1,4 +1,5 @@
-//! `docker network prune`, with the filters `until` and `label`. On a manager, it also removes unused overlay networks.
+//! `docker network prune`, with the filters `until` and `label`. On a manager, it also removes unused overlay
+//! networks.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,8 @@ use crate::overlays::{known_networks, used_networks};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
 use crate::response::{ApiResult, bad_request, filters, ok};
 
-/// Prunes the Engine's networks one by one, so that currently unused local networks of overlays are kept. On a manager, also prunes unused overlays.
+/// Prunes the Engine's networks one by one, so that currently unused local networks of overlays are kept. On
+/// a manager, also prunes unused overlays.
 pub async fn prune(api: &Api, call: ApiRequest, query: &Query) -> ApiResult {
     let filters = filters(query, &["label", "label!", "until"])?;
     let until = parse_until(&filters)?;
@@ -61,7 +63,8 @@ pub async fn prune(api: &Api, call: ApiRequest, query: &Query) -> ApiResult {
     ok(&json!({"NetworksDeleted": deleted}))
 }
 
-/// Parses the `until` filter: a point in time, or a duration before now. Newer networks are kept (moby daemon/prune.go getUntilFromPruneFilters).
+/// Parses the `until` filter: a point in time, or a duration before now. Newer networks are kept (moby
+/// daemon/prune.go getUntilFromPruneFilters).
 fn parse_until(filters: &Filters) -> Result<Timestamp, ApiError> {
     let text = match filters.get("until") {
         [] => return Ok(Timestamp::MAX),

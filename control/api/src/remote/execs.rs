@@ -1,5 +1,5 @@
-//! Remembers on which node each `docker exec` was created. This is needed because the client's later requests contain only the exec's
-//! id. Those requests start the command, resize the terminal and read the exit code.
+//! Remembers on which node each `docker exec` was created. This is needed because the client's later requests
+//! contain only the exec's id. Those requests start the command, resize the terminal and read the exit code.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -86,7 +86,8 @@ async fn pruning_spares_volumes_with_a_name() {
     let asked = served.engine.requests();
     let touched = |line: &String| line.starts_with("DELETE /volumes/data") || line.contains("prune");
     assert!(!asked.iter().any(touched), "{asked:?}");
-    // Newer clients must ask for named volumes explicitly. Older clients know no difference, and prune both kinds.
+    // Newer clients must ask for named volumes explicitly. Older clients know no difference, and prune both
+    // kinds.
     let all = format!(
         "/v1.44/volumes/prune?filters={}",
         filters(&json!({"all": ["true"]}))

@@ -405,7 +405,8 @@ async fn logs_are_framed_as_swarm_does() {
     );
 }
 
-/// This happens after a restart of the node's agent or Engine, or when the container is created but not yet started.
+/// This happens after a restart of the node's agent or Engine, or when the container is created but not yet
+/// started.
 #[skep_sim_kernel::test]
 async fn a_followed_log_that_ends_before_its_task_goes_on() {
     let served = manager().await;

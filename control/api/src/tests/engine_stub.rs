@@ -27,7 +27,8 @@ pub struct EngineStub {
     pub asked: Arc<Mutex<Vec<String>>>,
     /// `(METHOD path-suffix, status, body)`. These take precedence over the built-in responses.
     pub answers: Arc<Mutex<Vec<(String, u16, Value)>>>,
-    /// The log lines of every container, each with its Unix time in seconds. The stream ends after the last line.
+    /// The log lines of every container, each with its Unix time in seconds. The stream ends after the last
+    /// line.
     pub log: Arc<Mutex<Vec<(i64, &'static str)>>>,
 }
 

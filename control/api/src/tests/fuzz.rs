@@ -1,5 +1,6 @@
-//! Fuzzes the API. Each line of an input is a request: `METHOD TARGET`, and optionally a body. The requests pass the real server, and
-//! their changes go to the swarm of `tests/fake-swarm/src/lib.rs`. `version=NOW` stands for the current version of the object.
+//! Fuzzes the API. Each line of an input is a request: `METHOD TARGET`, and optionally a body. The requests
+//! pass the real server, and their changes go to the swarm of `tests/fake-swarm/src/lib.rs`. `version=NOW`
+//! stands for the current version of the object.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;

@@ -1,4 +1,5 @@
-//! Tests that clients get a response or a refused connection while the agent stops, but never an empty response.
+//! Tests that clients get a response or a refused connection while the agent stops, but never an empty
+//! response.
 
 use std::io::{ErrorKind, Write};
 

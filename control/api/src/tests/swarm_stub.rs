@@ -1,5 +1,5 @@
-//! A stub of the swarm without Raft or nodes. It applies proposals at once, runs the planners until they finish, and treats every
-//! assigned task as running.
+//! A stub of the swarm without Raft or nodes. It applies proposals at once, runs the planners until they
+//! finish, and treats every assigned task as running.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Caches each node's latest measurements, and keeps the connections to the nodes. Closes connections that stay unused too long.
+//! Caches each node's latest measurements, and keeps the connections to the nodes. Closes connections that
+//! stay unused too long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

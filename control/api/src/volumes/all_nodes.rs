@@ -1,5 +1,5 @@
-//! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Asks the Docker Engine of each node, with a timeout.
-//! `docker volume` covers only one node.
+//! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Asks the Docker Engine of each node, with
+//! a timeout. `docker volume` covers only one node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +64,8 @@ impl<'a> NodeClient<'a> {
         })
     }
 
-    /// Fetches the node's inventory of all its Docker volumes, and of the labelled directories that its tasks use.
+    /// Fetches the node's inventory of all its Docker volumes, and of the labelled directories that its tasks
+    /// use.
     pub async fn full_inventory(&self, node: &Node, users: &VolumeUsers<'_>) -> Result<Inventory, ApiError> {
         let mut names = vec![ALL_VOLUMES.to_string()];
         names.extend(users.dirs().into_iter().map(str::to_string));
@@ -198,7 +199,8 @@ impl<'a> NodeClient<'a> {
         Ok(responses)
     }
 
-    /// Sends a GET request to every node's Engine. Returns the responses, without 404s, and the names of the nodes that did not respond.
+    /// Sends a GET request to every node's Engine. Returns the responses, without 404s, and the names of the
+    /// nodes that did not respond.
     async fn get_from_all(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
         let nodes = self.state.nodes.values().map(|node| &**node);
         let members = nodes.filter(|node| !node.has_left);

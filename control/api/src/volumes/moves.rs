@@ -1,4 +1,6 @@
-//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free space, and stores the moves that the user has confirmed. From then on the leader's planner drives them. `core/moves.rs` builds the responses.
+//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free
+//! space, and stores the moves that the user has confirmed. From then on the leader's planner drives them.
+//! `core/moves.rs` builds the responses.
 
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;

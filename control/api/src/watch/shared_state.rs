@@ -1,4 +1,5 @@
-//! Holds the newest snapshot of the swarm, which all clients of the dashboard share, and the channel of the task that publishes it.
+//! Holds the newest snapshot of the swarm, which all clients of the dashboard share, and the channel of the
+//! task that publishes it.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
-//! Creates root certificates and signs node certificates. Decides which keys are accepted, and sets the default of `--cert-expiry`
-//! (also in `control/model/src/cluster.rs`). `server/ca.rs` decides who gets a certificate.
+//! Creates root certificates and signs node certificates. Decides which keys are accepted, and sets the
+//! default of `--cert-expiry` (also in `control/model/src/cluster.rs`). `server/ca.rs` decides who gets a
+//! certificate.
 //!
-//! Every certificate is valid from 1970 on, so even a node with a wrong clock never sees a start date in the future. A root
-//! certificate does not expire; a new one replaces it (`docker swarm ca --rotate`).
+//! Every certificate is valid from 1970 on, so even a node with a wrong clock never sees a start date in the
+//! future. A root certificate does not expire; a new one replaces it (`docker swarm ca --rotate`).
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
@@ -85,7 +86,8 @@ impl Authority {
         })
     }
 
-    /// Signs the other root's key with this root, and returns the certificate as PEM. With it, a node that trusts only this root can verify what the other root signed.
+    /// Signs the other root's key with this root, and returns the certificate as PEM. With it, a node that
+    /// trusts only this root can verify what the other root signed.
     pub fn cross_sign(&self, other: &Authority) -> Result<String, AuthorityError> {
         let other_key = KeyPair::from_pem(&other.root_key_pem).map_err(AuthorityError::LoadRoot)?;
         let certificate = root_params().signed_by(&other_key, &self.issuer()?);
@@ -137,7 +139,8 @@ impl Authority {
     }
 }
 
-/// Issues a PEM certificate for a node, based on the state at `since`, from the current signing root. During a rotation, the new root's cross-signed certificate is appended. `now` is in Unix seconds.
+/// Issues a PEM certificate for a node, based on the state at `since`, from the current signing root. During
+/// a rotation, the new root's cross-signed certificate is appended. `now` is in Unix seconds.
 pub fn issue_node_certificate(
     cluster: &Cluster,
     node: &Node,

@@ -1,7 +1,9 @@
-//! Creates and checks a proof that the swarm's log has reached a given entry. Nodes keep the proof and show it to managers, so that a
-//! manager notices if its disk was rolled back. `raft/rollback_detection.rs` handles that case.
+//! Creates and checks a proof that the swarm's log has reached a given entry. Nodes keep the proof and show
+//! it to managers, so that a manager notices if its disk was rolled back. `raft/rollback_detection.rs`
+//! handles that case.
 //!
-//! The proof is signed with a key that only managers have, so a node cannot claim a higher log index than a manager has given it.
+//! The proof is signed with a key that only managers have, so a node cannot claim a higher log index than a
+//! manager has given it.
 
 use ring::hmac::{HMAC_SHA256, Key, sign, verify};
 use skep_model::CommitProof;

@@ -1,8 +1,8 @@
 //! Creates the TLS certificate with which managers serve the dashboard.
 //!
-//! The certificate is self-signed. If the swarm's root signed it, people would tell their browsers to trust that root, and then every
-//! manager could pose as any site. The certificate does not expire, because browsers warn about it anyway. Once the user has accepted
-//! the certificate, the browser remembers it.
+//! The certificate is self-signed. If the swarm's root signed it, people would tell their browsers to trust
+//! that root, and then every manager could pose as any site. The certificate does not expire, because
+//! browsers warn about it anyway. Once the user has accepted the certificate, the browser remembers it.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair};
 

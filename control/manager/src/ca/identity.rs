@@ -1,5 +1,6 @@
-//! Stores a node's certificate, its key and the root certificate in `node.crt` and `root.crt`. Detects damaged files, and keys that
-//! need the unlock key. `agent/node/src/core/role.rs` decides when to renew the certificate.
+//! Stores a node's certificate, its key and the root certificate in `node.crt` and `root.crt`. Detects
+//! damaged files, and keys that need the unlock key. `agent/node/src/core/role.rs` decides when to renew the
+//! certificate.
 
 use std::path::{Path, PathBuf};
 
@@ -56,7 +57,8 @@ pub enum IdentityError {
 
 pub(crate) const CERT_FILE: &str = "node.crt";
 pub(crate) const ROOT_FILE: &str = "root.crt";
-/// Precedes the checksum at the end of both files. PEM parsers skip text outside of blocks (RFC 7468, section 2).
+/// Precedes the checksum at the end of both files. PEM parsers skip text outside of blocks (RFC 7468, section
+/// 2).
 const CHECKSUM_MARKER: &str = "\nSHA-256 of what stands above: ";
 const KEY_MARKER: &str = "-----BEGIN PRIVATE KEY-----";
 /// Marks the encrypted key that is stored while managers are locked.
@@ -89,7 +91,8 @@ impl Identity {
         Ok(bundle.and_then(|bundle| read_names(&bundle)))
     }
 
-    /// Loads the identity in a directory, or returns `None` if there is none. `unlock` decrypts a locked key. Fails if the key cannot be unlocked, or if a file is damaged.
+    /// Loads the identity in a directory, or returns `None` if there is none. `unlock` decrypts a locked key.
+    /// Fails if the key cannot be unlocked, or if a file is damaged.
     pub fn load(directory: &Path, unlock: Option<&UnlockKey>) -> Result<Option<Identity>, IdentityError> {
         let path = directory.join(CERT_FILE);
         let Some(bundle) = read(&path)? else {
@@ -117,7 +120,8 @@ impl Identity {
             .ok_or_else(|| malformed("its names are not a node's"))
     }
 
-    /// Writes the identity with mode 0600, and encrypts its key with `lock` if given. A crash leaves either the old or the new identity.
+    /// Writes the identity with mode 0600, and encrypts its key with `lock` if given. A crash leaves either
+    /// the old or the new identity.
     pub fn store(&self, directory: &Path, lock: Option<&UnlockKey>) -> Result<(), IdentityError> {
         let path = directory.join(CERT_FILE);
         let key = match lock {
@@ -165,7 +169,8 @@ fn checksum(text: &str) -> String {
     STANDARD.encode(digest(&SHA256, text.as_bytes()))
 }
 
-/// Writes text followed by a checksum. Without it, a flipped bit in a certificate would show only as a failed handshake, far from its cause.
+/// Writes text followed by a checksum. Without it, a flipped bit in a certificate would show only as a failed
+/// handshake, far from its cause.
 fn write(path: &Path, text: String) -> Result<(), IdentityError> {
     let end = format!("{CHECKSUM_MARKER}{}\n", checksum(&text));
     write_private(path, (text + &end).as_bytes())

@@ -1,5 +1,6 @@
-//! Writes and reads the fields of a node certificate ([`CertClaims`]). CN, OU and O are the same as in swarmkit. Skep adds the
-//! attribute `serialNumber`, which holds the swarm's generation, Raft index, Raft id and issue time. `authority.rs` sets the lifetime.
+//! Writes and reads the fields of a node certificate ([`CertClaims`]). CN, OU and O are the same as in
+//! swarmkit. Skep adds the attribute `serialNumber`, which holds the swarm's generation, Raft index, Raft id
+//! and issue time. `authority.rs` sets the lifetime.
 
 use ring::digest::{SHA256, digest};
 use skep_model::{CertClaims, LogPosition, Role, Subject};
@@ -27,7 +28,8 @@ pub(super) fn key_digest(public_key: &[u8]) -> Vec<u8> {
     digest(&SHA256, public_key).as_ref().to_vec()
 }
 
-/// Parses a DER certificate. Returns `None` if it is not a node certificate. Does not verify the signature: either TLS did, or the file is this node's own.
+/// Parses a DER certificate. Returns `None` if it is not a node certificate. Does not verify the signature:
+/// either TLS did, or the file is this node's own.
 pub fn parse_names(der: &[u8]) -> Option<CertClaims> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = certificate.subject();

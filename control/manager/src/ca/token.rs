@@ -1,6 +1,6 @@
-//! Creates, parses and compares join tokens. As in Swarm, a token is `SWMTKN-1-<SHA-256 of the root certificate>-<16 random bytes>`,
-//! with both parts in base 36. Any other text is an "invalid join token". `token_auth.rs` decides which tokens are valid for which
-//! role.
+//! Creates, parses and compares join tokens. As in Swarm, a token is `SWMTKN-1-<SHA-256 of the root
+//! certificate>-<16 random bytes>`, with both parts in base 36. Any other text is an "invalid join token".
+//! `token_auth.rs` decides which tokens are valid for which role.
 
 use ring::digest::{SHA256, digest};
 

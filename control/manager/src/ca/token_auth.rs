@@ -1,5 +1,5 @@
-//! Checks whether a join token is valid now, and whether it is for a worker or a manager. Handles both permanent tokens and tokens
-//! with an expiry or a use limit. `token.rs` defines the format.
+//! Checks whether a join token is valid now, and whether it is for a worker or a manager. Handles both
+//! permanent tokens and tokens with an expiry or a use limit. `token.rs` defines the format.
 
 use ring::digest::{SHA256, digest};
 use skep_model::*;

@@ -1,5 +1,6 @@
-//! Parses the managers' unlock key (`docker swarm unlock-key`, `SWMKEY-1-...`) and encrypts data with it, as swarmkit does
-//! (manager/encryption). Returns the error "invalid key string". `run/autolock.rs` locks a manager's files with the key.
+//! Parses the managers' unlock key (`docker swarm unlock-key`, `SWMKEY-1-...`) and encrypts data with it, as
+//! swarmkit does (manager/encryption). Returns the error "invalid key string". `run/autolock.rs` locks a
+//! manager's files with the key.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -38,8 +39,8 @@ impl UnlockKey {
         Ok(UnlockKey(Zeroizing::new(bytes)))
     }
 
-    /// The key in the swarm's state; `None` if the text is empty, because managers are not locked. Fails if the text is
-    /// damaged.
+    /// The key in the swarm's state; `None` if the text is empty, because managers are not locked. Fails if
+    /// the text is damaged.
     pub fn from_state(text: &str) -> Result<Option<UnlockKey>, InvalidKey> {
         if text.is_empty() {
             return Ok(None);

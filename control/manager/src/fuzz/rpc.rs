@@ -1,4 +1,6 @@
-//! Fuzzes node RPC. An input is a list of calls (`samples.rs`). A worker's messages pass through the real dispatcher. The other handlers need a running Raft group, so their steps are repeated here. Whatever the worker sends, it may change only its own objects.
+//! Fuzzes node RPC. An input is a list of calls (`samples.rs`). A worker's messages pass through the real
+//! dispatcher. The other handlers need a running Raft group, so their steps are repeated here. Whatever the
+//! worker sends, it may change only its own objects.
 
 use std::sync::Arc;
 
@@ -170,7 +172,8 @@ fn from_worker(world: &mut World, change: Change) {
     world.settle();
 }
 
-/// No token of this swarm is known to the fuzzer, so none may be accepted. The node then joins as if it had a valid token.
+/// No token of this swarm is known to the fuzzer, so none may be accepted. The node then joins as if it had a
+/// valid token.
 fn join(world: &mut World, request: IssueRequest) {
     if token::parse(&request.token).is_ok() {
         let cluster = world.state.cluster.as_ref().unwrap();

@@ -1,4 +1,5 @@
-//! The form of an input for the RPC fuzzer, and valid inputs. Protobuf is hard to write by hand, so the samples are built here.
+//! The form of an input for the RPC fuzzer, and valid inputs. Protobuf is hard to write by hand, so the
+//! samples are built here.
 
 use prost::{Message, Oneof};
 use skep_fake_swarm::{MANAGER, SECOND, WORKER, World, description, network, service_spec};

@@ -1,8 +1,8 @@
-//! Compares the managers' states, which must be equal. A manager whose state differs from the majority's state loses its vote.
-//! `raft/audit.rs` hashes the states and stops such a manager.
+//! Compares the managers' states, which must be equal. A manager whose state differs from the majority's
+//! state loses its vote. `raft/audit.rs` hashes the states and stops such a manager.
 //!
-//! There is one exception: the manager keeps its vote if the quorum needs that vote. With two managers, nobody can tell which state is
-//! right.
+//! There is one exception: the manager keeps its vote if the quorum needs that vote. With two managers,
+//! nobody can tell which state is right.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,7 +61,8 @@ impl Audit {
         }
     }
 
-    /// Records a member's hashes. If its state has diverged from the others', removes it as a voter and returns the index of the divergence.
+    /// Records a member's hashes. If its state has diverged from the others', removes it as a voter and
+    /// returns the index of the divergence.
     pub fn handle_hashes(&self, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
         let index = self.compare(raft_id, hashes)?;
         let group = self.proposer.group();

@@ -1,5 +1,5 @@
-//! Records which nodes have a wrong clock, so that `docker node inspect` and the node itself can show a warning.
-//! `control/orchestrator/src/clock_skew.rs` sets how far a clock may be off.
+//! Records which nodes have a wrong clock, so that `docker node inspect` and the node itself can show a
+//! warning. `control/orchestrator/src/clock_skew.rs` sets how far a clock may be off.
 
 use std::sync::Arc;
 use std::time::Duration;

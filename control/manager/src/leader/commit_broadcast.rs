@@ -1,4 +1,6 @@
-//! Regularly sends the nodes the newest committed index of the swarm's log. When a node next connects to a manager, the node reports this index. The manager can then notice if its own log has lost entries (`raft/rollback_detection.rs`).
+//! Regularly sends the nodes the newest committed index of the swarm's log. When a node next connects to a
+//! manager, the node reports this index. The manager can then notice if its own log has lost entries
+//! (`raft/rollback_detection.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;

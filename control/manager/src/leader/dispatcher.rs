@@ -1,6 +1,7 @@
-//! Runs the leader's sessions with nodes, and records their heartbeats. Sets the default heartbeat period (also in
-//! `control/model/src/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this node already").
-//! `dispatcher/feed.rs` sends each node its tasks, networks and services. `liveness.rs` handles nodes whose heartbeats stop.
+//! Runs the leader's sessions with nodes, and records their heartbeats. Sets the default heartbeat period
+//! (also in `control/model/src/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this
+//! node already"). `dispatcher/feed.rs` sends each node its tasks, networks and services. `liveness.rs`
+//! handles nodes whose heartbeats stop.
 
 pub mod feed;
 
@@ -23,7 +24,8 @@ use crate::rpc::wire::{
     AgentMessage, ForwardResponse, ManagerMessage, NodeStatus, Redirect, Report, Welcome,
 };
 
-/// The max number of queued messages for a slow node. While the queue is full, the node gets nothing new. Afterwards it gets the difference to the newest state.
+/// The max number of queued messages for a slow node. While the queue is full, the node gets nothing new.
+/// Afterwards it gets the difference to the newest state.
 const MESSAGE_QUEUE_CAPACITY: usize = 16;
 /// The max number of queued log and tunnel requests for a node. Further callers wait.
 const REQUEST_QUEUE_CAPACITY: usize = 16;
@@ -47,7 +49,8 @@ struct Inner {
     next_id: u64,
     heartbeat: Option<Duration>,
     sessions: BTreeMap<String, Session>,
-    /// The time of each node's last heartbeat or session start, including ended sessions. See also [`Dispatcher::excuse`].
+    /// The time of each node's last heartbeat or session start, including ended sessions. See also
+    /// [`Dispatcher::excuse`].
     last_heartbeats: BTreeMap<String, Instant>,
     /// How far each node's clock was ahead of this manager's at its last heartbeat.
     clock_offsets: BTreeMap<String, Nanos>,
@@ -75,7 +78,8 @@ pub struct OpenedSession {
     pub messages: mpsc::Receiver<ManagerMessage>,
     pub requests: mpsc::Receiver<ManagerMessage>,
     pub ended: CancellationToken,
-    /// The initial status, if the event queue was full. The caller must pass it to [`Dispatcher::hear`] before the node's other messages.
+    /// The initial status, if the event queue was full. The caller must pass it to [`Dispatcher::hear`]
+    /// before the node's other messages.
     pub pending_status: Option<NodeStatus>,
 }
 
@@ -113,7 +117,8 @@ impl Dispatcher {
         }
     }
 
-    /// Starts accepting sessions. Drops the events left in `events` from an earlier term: a node may have died or moved since, and it reports everything again in its next session.
+    /// Starts accepting sessions. Drops the events left in `events` from an earlier term: a node may have
+    /// died or moved since, and it reports everything again in its next session.
     pub fn begin(&self, events: &mut mpsc::Receiver<NodeEvent>) {
         while events.try_recv().is_ok() {}
         let mut inner = self.inner.lock();
@@ -225,7 +230,8 @@ impl Dispatcher {
             if let AgentMessage::Status(status) = &message {
                 session.status.clone_from(status);
             }
-            // Only heartbeats count, as in Swarm. Otherwise the death of a node right after a report would be detected up to a period later.
+            // Only heartbeats count, as in Swarm. Otherwise the death of a node right after a report would be
+            // detected up to a period later.
             if let AgentMessage::Heartbeat(beat) = &message {
                 inner.last_heartbeats.insert(node_id.to_string(), Instant::now());
                 let ahead = beat.now.saturating_sub(self.clock.now());
@@ -256,7 +262,8 @@ impl Dispatcher {
         }
     }
 
-    /// Keeps advancing the node's last heartbeat time while its heartbeats go unread because the event queue is full. Never returns.
+    /// Keeps advancing the node's last heartbeat time while its heartbeats go unread because the event queue
+    /// is full. Never returns.
     async fn extend_heartbeat(&self, node_id: &str) {
         loop {
             let began = Instant::now();
@@ -267,7 +274,8 @@ impl Dispatcher {
         }
     }
 
-    /// Ends the node's session if it still has this id. That does not mark the node as down; only missed heartbeats do.
+    /// Ends the node's session if it still has this id. That does not mark the node as down; only missed
+    /// heartbeats do.
     pub fn close(&self, node_id: &str, id: u64) {
         let mut inner = self.inner.lock();
         if inner
@@ -300,7 +308,8 @@ impl Dispatcher {
         }
     }
 
-    /// Sends a node a request, and waits while its queue is full. Returns false if the node has no session here, or the session ends.
+    /// Sends a node a request, and waits while its queue is full. Returns false if the node has no session
+    /// here, or the session ends.
     async fn send_request(&self, node_id: &str, order: ManagerMessage) -> bool {
         let queue = |session: &Session| (session.requests.clone(), session.ended.clone());
         let Some((requests, ended)) = self.inner.lock().sessions.get(node_id).map(queue) else {
@@ -346,7 +355,8 @@ impl Dispatcher {
         self.inner.lock().clock_offsets.clone()
     }
 
-    /// For each node in session that has tested its network: the indexes of the nodes that it cannot reach, or that cannot reach it.
+    /// For each node in session that has tested its network: the indexes of the nodes that it cannot reach,
+    /// or that cannot reach it.
     pub fn unreachable_peers(&self) -> BTreeMap<String, BTreeSet<u32>> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
@@ -368,7 +378,8 @@ impl Dispatcher {
 }
 
 impl Inner {
-    /// Sends a changed heartbeat period to all sessions. Nodes get the same grace period as after a leader change.
+    /// Sends a changed heartbeat period to all sessions. Nodes get the same grace period as after a leader
+    /// change.
     fn set_heartbeat_period(&mut self, period: Duration) {
         // A session that opened before the term's first round received the default.
         if self.heartbeat.replace(period).unwrap_or(DEFAULT_HEARTBEAT_PERIOD) == period {

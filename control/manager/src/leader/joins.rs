@@ -1,8 +1,10 @@
-//! Makes a joining or promoted manager a voter in the Raft group. Sets how long the newcomer may take to respond at its address and to copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs` decides when the newcomer has caught up. `run/join.rs` is the newcomer's side.
+//! Makes a joining or promoted manager a voter in the Raft group. Sets how long the newcomer may take to
+//! respond at its address and to copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs`
+//! decides when the newcomer has caught up. `run/join.rs` is the newcomer's side.
 //!
-//! The newcomer starts as a learner, which does not count in any quorum. The newcomer sends its join request repeatedly, and becomes a
-//! voter only while the leader handles one of these requests. A refusal guarantees that the newcomer is not a voter, so the newcomer
-//! can safely remove its data.
+//! The newcomer starts as a learner, which does not count in any quorum. The newcomer sends its join request
+//! repeatedly, and becomes a voter only while the leader handles one of these requests. A refusal guarantees
+//! that the newcomer is not a voter, so the newcomer can safely remove its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,7 +59,8 @@ impl Attempts {
         attempt.started_at.elapsed()
     }
 
-    /// Whether the newcomer has sent no request for too long. The time counts from when this term first saw the newcomer.
+    /// Whether the newcomer has sent no request for too long. The time counts from when this term first saw
+    /// the newcomer.
     fn is_abandoned(&self, raft_id: u64, term: u64) -> bool {
         let mut attempts = self.for_term(term);
         let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
@@ -110,7 +113,9 @@ impl Joins {
         }
     }
 
-    /// Advances a manager's join by one step. `address` is where a promoted or restarted manager listens; a voter's address is updated to it. With `None`, the manager joins by token, and its node is removed if the join fails.
+    /// Advances a manager's join by one step. `address` is where a promoted or restarted manager listens; a
+    /// voter's address is updated to it. With `None`, the manager joins by token, and its node is removed if
+    /// the join fails.
     ///
     /// # Errors
     /// The join has failed and was undone, or a voter cannot be reached at its new address.
@@ -189,9 +194,11 @@ impl Joins {
         }
     }
 
-    /// Records a manager's address in the Raft group and in the state. A manager that is not yet a member becomes a learner.
+    /// Records a manager's address in the Raft group and in the state. A manager that is not yet a member
+    /// becomes a learner.
     ///
-    /// The Raft group is updated first, because any other commit may need this member. The entry takes effect as soon as it is in the leader's log.
+    /// The Raft group is updated first, because any other commit may need this member. The entry takes effect
+    /// as soon as it is in the leader's log.
     async fn register_member(&self, node: &Node, member: &Member) -> Result<(), MemberError> {
         if self.group.membership().get_node(&node.raft_id) != Some(member) {
             if node.raft_id != self.group.raft_id() {
@@ -222,7 +229,8 @@ impl Joins {
         self.members.report(report).await
     }
 
-    /// Removes a newcomer from the Raft group and from the list of managers. With `remove_node`, also removes the node. Fails if the newcomer has become a voter in the meantime.
+    /// Removes a newcomer from the Raft group and from the list of managers. With `remove_node`, also removes
+    /// the node. Fails if the newcomer has become a voter in the meantime.
     async fn undo_join(&self, node: &Node, remove_node: bool) -> Result<(), MemberError> {
         tracing::warn!(node_id = node.id, "a manager could not join: taking it out again");
         let _guard = self.members.lock_changes().await;
@@ -235,7 +243,8 @@ impl Joins {
         }
     }
 
-    /// Undoes the joins of managers that have stopped sending requests. Their nodes stay, because a crashed manager resumes its join when it is back. [`super::stale_joins`] removes the nodes that never return.
+    /// Undoes the joins of managers that have stopped sending requests. Their nodes stay, because a crashed
+    /// manager resumes its join when it is back. [`super::stale_joins`] removes the nodes that never return.
     pub(super) async fn undo_abandoned(&self) -> Result<(), MemberError> {
         let membership = self.group.membership();
         let voters = self.members.voters();

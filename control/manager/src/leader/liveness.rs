@@ -1,6 +1,7 @@
-//! Marks a node as down after it misses several heartbeats ("heartbeat failure"), and as ready when its heartbeats resume. This status
-//! decides when the node's tasks are replaced. `dispatcher.rs` sets the heartbeat period. `liveness/grace_period.rs` gives nodes more time
-//! if the leader is slow, or if many nodes are late together.
+//! Marks a node as down after it misses several heartbeats ("heartbeat failure"), and as ready when its
+//! heartbeats resume. This status decides when the node's tasks are replaced. `dispatcher.rs` sets the
+//! heartbeat period. `liveness/grace_period.rs` gives nodes more time if the leader is slow, or if many nodes
+//! are late together.
 //!
 //! The data plane skips dead nodes sooner, because nodes also watch each other with probes.
 
@@ -22,7 +23,8 @@ use grace_period::{LateNodes, StallTracker, TICK_INTERVAL};
 const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// A node is late when it has missed this many heartbeats.
 const LATE_AFTER_HEARTBEATS: u32 = 2;
-/// The check interval grows by one [`TICK_INTERVAL`] per this many nodes, so that the cost does not grow with the swarm.
+/// The check interval grows by one [`TICK_INTERVAL`] per this many nodes, so that the cost does not grow with
+/// the swarm.
 const NODES_PER_TICK: usize = 250;
 
 /// The node's new state, if it has to change. `reported` is what the node reports in its session.
@@ -87,7 +89,8 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
                 ..Default::default()
             });
         }
-        // Propose concurrently, so that the nodes of a failed rack share log entries, and their tasks are not moved to each other.
+        // Propose concurrently, so that the nodes of a failed rack share log entries, and their tasks are not
+        // moved to each other.
         tokio::select! {
             biased;
             _ = join_all(reports.into_iter().map(|report| record(&*log, report))) => {}

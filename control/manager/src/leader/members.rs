@@ -1,5 +1,5 @@
-//! Removes managers from the Raft group when they leave, are demoted or are removed. Refuses changes that would lose the quorum ("loss
-//! of quorum", "the last manager"). `joins.rs` adds managers.
+//! Removes managers from the Raft group when they leave, are demoted or are removed. Refuses changes that
+//! would lose the quorum ("loss of quorum", "the last manager"). `joins.rs` adds managers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -118,7 +118,8 @@ impl Members {
             .ok_or(MemberError::NotLeading)
     }
 
-    /// Polls the other managers now, because one of them may have just died. The caller holds the lock `changes`.
+    /// Polls the other managers now, because one of them may have just died. The caller holds the lock
+    /// `changes`.
     async fn check_quorum_without(&self, raft_id: u64) -> Result<(), MemberError> {
         if self.voters().len() == 1 {
             return Err(MemberError::LastManager);
@@ -131,7 +132,9 @@ impl Members {
         Err(MemberError::LossOfQuorum)
     }
 
-    /// Removes a member. Fails if the others would have no quorum. A leader that is being removed transfers leadership and returns [`MemberError::NotLeading`]. It removes itself only if no remaining manager takes over.
+    /// Removes a member. Fails if the others would have no quorum. A leader that is being removed transfers
+    /// leadership and returns [`MemberError::NotLeading`]. It removes itself only if no remaining manager
+    /// takes over.
     pub async fn remove_member(&self, raft_id: u64) -> Result<(), MemberError> {
         let _guard = self.lock_changes().await;
         self.check_leading()?;
@@ -159,7 +162,8 @@ impl Members {
             .await
     }
 
-    /// Handles a node that leaves the swarm: marks it as permanently down, and removes a manager from Raft. Fails if the other managers would have no quorum.
+    /// Handles a node that leaves the swarm: marks it as permanently down, and removes a manager from Raft.
+    /// Fails if the other managers would have no quorum.
     pub async fn leave(&self, node_id: &str) -> Result<(), MemberError> {
         self.check_leading()?;
         let Some(node) = self.node(node_id) else {
@@ -189,7 +193,8 @@ impl Members {
         Ok(())
     }
 
-    /// Marks the node as having left. Clears its manager address, so that it can be removed and nobody dials it.
+    /// Marks the node as having left. Clears its manager address, so that it can be removed and nobody dials
+    /// it.
     async fn report_left(&self, node_id: &str) -> Result<(), MemberError> {
         let report = ReportNode {
             id: node_id.to_string(),

@@ -1,5 +1,5 @@
-//! Brings the Raft membership in line with the swarm's state. Finishes interrupted changes, removes managers that were demoted or have
-//! left, and undoes abandoned joins.
+//! Brings the Raft membership in line with the swarm's state. Finishes interrupted changes, removes managers
+//! that were demoted or have left, and undoes abandoned joins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,8 @@ pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>)
     }
 }
 
-/// Removes the members that were demoted, have left or have no node. A failure for one does not block the others, because removing a dead manager may be what the quorum needs.
+/// Removes the members that were demoted, have left or have no node. A failure for one does not block the
+/// others, because removing a dead manager may be what the quorum needs.
 async fn remove_unwanted(members: &Members, state: &ClusterState, listed: Vec<u64>) {
     let managers = || state.nodes.values().filter(|node| node.raft_id != 0);
     for node in managers().filter(|node| node.spec.role() == Role::Worker) {

@@ -1,5 +1,6 @@
-//! Runs the planners after every change of the swarm's state, and writes their steps to the Raft log. Slows down if the planners keep
-//! producing steps ("the planners find no end"), and retries failed writes. The planners are in `control/orchestrator/src/plan/`.
+//! Runs the planners after every change of the swarm's state, and writes their steps to the Raft log. Slows
+//! down if the planners keep producing steps ("the planners find no end"), and retries failed writes. The
+//! planners are in `control/orchestrator/src/plan/`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +15,11 @@ use super::log::Log;
 use super::throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
-/// The max number of consecutive rounds without a delay. More means that apply skips the planned steps, which must not fill the log.
+/// The max number of consecutive rounds without a delay. More means that apply skips the planned steps, which
+/// must not fill the log.
 const MAX_UNTHROTTLED_ROUNDS: u64 = 64;
-/// Each log entry from another source allows this many more rounds, because in a busy swarm the planners always have new work.
+/// Each log entry from another source allows this many more rounds, because in a busy swarm the planners
+/// always have new work.
 const ROUNDS_PER_ENTRY: u64 = 4;
 /// The delay after a failed proposal, and between rounds beyond [`MAX_UNTHROTTLED_ROUNDS`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);

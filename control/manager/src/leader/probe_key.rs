@@ -1,5 +1,6 @@
-//! Rotates the probe key whenever a node leaves or is removed. The nodes sign their liveness probes with this key. Warns about nodes
-//! that take too long to adopt the new key. The steps are in `control/orchestrator/src/network/probe_key.rs`.
+//! Rotates the probe key whenever a node leaves or is removed. The nodes sign their liveness probes with this
+//! key. Warns about nodes that take too long to adopt the new key. The steps are in
+//! `control/orchestrator/src/network/probe_key.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

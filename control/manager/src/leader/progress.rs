@@ -1,6 +1,7 @@
-//! Decides when a task that is shutting down is *released*, which means that it may be stopped. Every connected node must first
-//! confirm that it removed the task from its tables (virtual IPs, DNS, published ports). This file therefore tracks which updates each
-//! session has been sent and has acknowledged. It does no I/O.
+//! Decides when a task that is shutting down is *released*, which means that it may be stopped. Every
+//! connected node must first confirm that it removed the task from its tables (virtual IPs, DNS, published
+//! ports). This file therefore tracks which updates each session has been sent and has acknowledged. It does
+//! no I/O.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -16,16 +17,19 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Records that a set was computed from the state at `index`. `sent` is whether it had changes and was sent.
+    /// Records that a set was computed from the state at `index`. `sent` is whether it had changes and was
+    /// sent.
     pub fn record_computed(&mut self, index: u64, sent: bool) {
-        // A node acknowledges each index only once. A message repeats an index when it only releases tasks, or is the first of a session.
+        // A node acknowledges each index only once. A message repeats an index when it only releases tasks,
+        // or is the first of a session.
         if sent && self.acknowledged != Some(index) {
             self.outstanding.push_back((index, self.computed));
         }
         self.computed = index;
     }
 
-    /// Records that the node has applied all sets up to this index. Returns whether [`Progress::clean`] changed.
+    /// Records that the node has applied all sets up to this index. Returns whether [`Progress::clean`]
+    /// changed.
     pub fn acknowledge(&mut self, index: u64) -> bool {
         let before = self.applied_index();
         self.acknowledged = Some(index);
@@ -43,7 +47,9 @@ impl Progress {
     }
 }
 
-/// Adds to `released` the withdrawn tasks that all sessions have removed from their tables, and drops those that are no longer withdrawn. `withdrawn` has the index of each withdrawal. A released task stays released, because a later session starts from a set without it. Returns whether anything changed.
+/// Adds to `released` the withdrawn tasks that all sessions have removed from their tables, and drops those
+/// that are no longer withdrawn. `withdrawn` has the index of each withdrawal. A released task stays
+/// released, because a later session starts from a set without it. Returns whether anything changed.
 pub fn release(
     released: &mut BTreeSet<String>,
     withdrawn: impl IntoIterator<Item = (String, u64)>,

@@ -1,4 +1,5 @@
-//! Records which nodes are cut off from most other nodes, so that they get no new tasks. `control/orchestrator/src/network/connectivity.rs` has the rule.
+//! Records which nodes are cut off from most other nodes, so that they get no new tasks.
+//! `control/orchestrator/src/network/connectivity.rs` has the rule.
 
 use std::sync::Arc;
 use std::time::Duration;

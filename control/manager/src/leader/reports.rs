@@ -1,5 +1,5 @@
-//! Writes the nodes' reports to the Raft log in batches. A node reports the states of its tasks, its description and its condition.
-//! `swarm/src/core/apply/{task,node}.rs` decide what a report may change.
+//! Writes the nodes' reports to the Raft log in batches. A node reports the states of its tasks, its
+//! description and its condition. `swarm/src/core/apply/{task,node}.rs` decide what a report may change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::raft::propose::ControlError;
 /// What is proposed for one node, in this order.
 #[derive(Default)]
 struct NodeBatch {
-    /// Only the newest `NodeStatus` is proposed. All nodes wait for the batch, so no node may add more than two proposals to it.
+    /// Only the newest `NodeStatus` is proposed. All nodes wait for the batch, so no node may add more than
+    /// two proposals to it.
     node: Option<ReportNode>,
     reports: Vec<TaskReport>,
     session: u64,

@@ -1,7 +1,9 @@
-//! Finishes a rotation of the root certificate (`docker swarm ca --rotate`). Once every node has a certificate from the new root, the
-//! old root is dropped and the join tokens change. A node that is down delays this step until it returns or is removed.
+//! Finishes a rotation of the root certificate (`docker swarm ca --rotate`). Once every node has a
+//! certificate from the new root, the old root is dropped and the join tokens change. A node that is down
+//! delays this step until it returns or is removed.
 //!
-//! This follows swarmkit (ca/reconciler.go). Nodes renew their certificates when they are told to trust another root.
+//! This follows swarmkit (ca/reconciler.go). Nodes renew their certificates when they are told to trust
+//! another root.
 
 use std::sync::Arc;
 use std::time::Duration;

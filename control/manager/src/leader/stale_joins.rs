@@ -1,4 +1,5 @@
-//! Removes nodes that joined the swarm but never opened a session with a manager. `control/orchestrator/src/abandoned_joins.rs` sets the deadline.
+//! Removes nodes that joined the swarm but never opened a session with a manager.
+//! `control/orchestrator/src/abandoned_joins.rs` sets the deadline.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

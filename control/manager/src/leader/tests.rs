@@ -229,7 +229,8 @@ impl Session {
         }));
     }
 
-    /// Takes all pending messages, and applies the assignments among them. Checks that the assignments have no gap.
+    /// Takes all pending messages, and applies the assignments among them. Checks that the assignments have
+    /// no gap.
     async fn read(&mut self) -> Vec<ManagerMessage> {
         settle().await;
         let sent = std::iter::from_fn(|| self.opened.messages.try_recv().ok());
@@ -266,7 +267,8 @@ fn hello(message: &str) -> NodeStatus {
     }
 }
 
-/// Lets the loops do the work that is due now. The wait is longer than their batching delays, and shorter than their retry delays.
+/// Lets the loops do the work that is due now. The wait is longer than their batching delays, and shorter
+/// than their retry delays.
 async fn settle() {
     sleep(Duration::from_millis(75)).await;
 }

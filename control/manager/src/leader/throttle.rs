@@ -1,4 +1,6 @@
-//! Limits how often the leader's loops write to the Raft log, so that they handle changes in batches. Each entry costs every manager two fsyncs and a copy of the changed parts of the state, so a larger swarm uses a longer period.
+//! Limits how often the leader's loops write to the Raft log, so that they handle changes in batches. Each
+//! entry costs every manager two fsyncs and a copy of the changed parts of the state, so a larger swarm uses
+//! a longer period.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! Finishes an upgrade of Skep automatically by raising the swarm's feature level. This happens once all nodes have supported the next level for a while. `control/orchestrator/src/feature_level.rs` sets how long. `skep upgrade finish` raises the level sooner.
+//! Finishes an upgrade of Skep automatically by raising the swarm's feature level. This happens once all
+//! nodes have supported the next level for a while. `control/orchestrator/src/feature_level.rs` sets how
+//! long. `skep upgrade finish` raises the level sooner.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,10 @@
-//! Checks a leader's requests before openraft gets them, because a manager's disk may have been rolled back. If this manager has
-//! applied entries that the leader lacks, this manager stops: "This manager has entries ..., which the other managers do not have".
+//! Checks a leader's requests before openraft gets them, because a manager's disk may have been rolled back.
+//! If this manager has applied entries that the leader lacks, this manager stops: "This manager has entries
+//! ..., which the other managers do not have".
 //!
-//! openraft assumes that a member's log matches the leader's log up to the member's commit index. It also assumes that a member keeps
-//! every entry that it has confirmed. A disk rollback breaks both assumptions, and the two logs could then differ unnoticed.
+//! openraft assumes that a member's log matches the leader's log up to the member's commit index. It also
+//! assumes that a member keeps every entry that it has confirmed. A disk rollback breaks both assumptions,
+//! and the two logs could then differ unnoticed.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -72,7 +74,8 @@ pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admi
     }
 }
 
-/// Must be called before openraft gets a snapshot. Fails if the snapshot lacks an entry that was applied here. The error is the response to the leader.
+/// Must be called before openraft gets a snapshot. Fails if the snapshot lacks an entry that was applied
+/// here. The error is the response to the leader.
 pub async fn admit_snapshot(
     group: &Group,
     vote: Vote,
@@ -96,7 +99,8 @@ async fn is_outdated(group: &Group, vote: Vote) -> Result<bool, Status> {
     Ok(own.await.map_err(stopped_status)? > vote)
 }
 
-/// On a leader's first request, waits until all earlier commits are applied. Only then does the lineage cover everything that openraft assumes to match.
+/// On a leader's first request, waits until all earlier commits are applied. Only then does the lineage cover
+/// everything that openraft assumes to match.
 async fn wait_for_applied(group: &Group, vote: Vote) -> Result<(), Status> {
     if group.history().is_leader_checked(vote) || is_outdated(group, vote).await? {
         return Ok(());
@@ -110,7 +114,8 @@ async fn wait_for_applied(group: &Group, vote: Vote) -> Result<(), Status> {
     Ok(())
 }
 
-/// Halts this member because the leader's entries differ from those applied here. Applied entries are never dropped, and the message lists them.
+/// Halts this member because the leader's entries differ from those applied here. Applied entries are never
+/// dropped, and the message lists them.
 async fn halt_on_divergence(group: &Group, index: u64) -> Status {
     let last = group.history().lineage.borrow().last();
     let last = last.map_or(index, |last| last.index).max(index);
@@ -143,7 +148,8 @@ async fn describe_changes(group: &Group, range: RangeInclusive<u64>) -> String {
     summarize(commands.iter(), MAX_LISTED_CHANGES)
 }
 
-/// Handles the leader's proof that this member has lost entries. openraft assumes that members never lose entries, so this forces a new term.
+/// Handles the leader's proof that this member has lost entries. openraft assumes that members never lose
+/// entries, so this forces a new term.
 async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: Vote) -> Result<(), Status> {
     if let Some(confirmed) = confirmed {
         group.history().record_rollback(confirmed);
@@ -152,7 +158,8 @@ async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: 
     advance_term(group, term).await.map_err(stopped_status)
 }
 
-/// From now on, follows only leaders of `term` or later. What this member confirmed to earlier leaders then no longer counts, because the next leader probes its log again.
+/// From now on, follows only leaders of `term` or later. What this member confirmed to earlier leaders then
+/// no longer counts, because the next leader probes its log again.
 async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     let vote = Vote::new(term, NOBODY);
     // A log id newer than any real one, so that this member grants its own request.
@@ -172,7 +179,8 @@ async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     }
 }
 
-/// Skips a random number of terms before this member's first campaign. After a disk rollback, it may already have led in the next terms, and would write different entries under the same ids.
+/// Skips a random number of terms before this member's first campaign. After a disk rollback, it may already
+/// have led in the next terms, and would write different entries under the same ids.
 pub(super) async fn skip_terms(group: &Group) -> Result<(), Fatal<u64>> {
     let term = group.raft().metrics().borrow().current_term;
     advance_term(group, term + rand::random_range(1..MAX_TERM_SKIP)).await

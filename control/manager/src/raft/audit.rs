@@ -1,5 +1,6 @@
-//! Hashes this manager's state when `state_machine.rs` says that a hash is due. `leader/audit.rs` compares the hashes. A manager stops if
-//! most other managers have a different state: "The state of this manager at entry ... differs from that of most managers".
+//! Hashes this manager's state when `state_machine.rs` says that a hash is due. `leader/audit.rs` compares
+//! the hashes. A manager stops if most other managers have a different state: "The state of this manager at
+//! entry ... differs from that of most managers".
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +48,8 @@ pub async fn report_hashes(group: Arc<Group>) {
     }
 }
 
-/// Returns the index at which this member's state differs from the others'. Also `None` if the leader does not respond.
+/// Returns the index at which this member's state differs from the others'. Also `None` if the leader does
+/// not respond.
 async fn send_hashes(group: &Group, hashes: Vec<StateHash>) -> Option<u64> {
     let leader = group.leader().borrow().clone()?;
     let mut client = group.peers().control(&leader.member()).ok()?;

@@ -1,8 +1,9 @@
 //! Defines how several commands share one log entry. `batcher.rs` decides which commands do.
 //!
-//! The commands of an entry are applied in order, and each is accepted or refused alone. They all have the entry's index, which is
-//! also the version of the objects that they change. That is safe, because nobody sees the state between two commands of an entry: a
-//! command can name only a version from an earlier entry, and is refused if a command before it has changed the object.
+//! The commands of an entry are applied in order, and each is accepted or refused alone. They all have the
+//! entry's index, which is also the version of the objects that they change. That is safe, because nobody
+//! sees the state between two commands of an entry: a command can name only a version from an earlier entry,
+//! and is refused if a command before it has changed the object.
 
 use prost::{DecodeError, Message};
 use skep_model::Command;

@@ -1,7 +1,9 @@
-//! Lets the commands that wait on the leader share one log entry, and so one commit to each disk. openraft waits for the disk after
-//! every entry, so without this file each command would cost its own fsyncs. `batch.rs` defines the entry.
+//! Lets the commands that wait on the leader share one log entry, and so one commit to each disk. openraft
+//! waits for the disk after every entry, so without this file each command would cost its own fsyncs.
+//! `batch.rs` defines the entry.
 //!
-//! One entry is in flight at a time. A command never waits for a batch to fill: if no entry is in flight, it is written at once.
+//! One entry is in flight at a time. A command never waits for a batch to fill: if no entry is in flight, it
+//! is written at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -87,7 +89,8 @@ impl<C: Core> Batcher<C> {
         })
     }
 
-    /// Commits an encoded command, in one entry with the other waiting commands. If this future is dropped while the command is still queued, the command is not written.
+    /// Commits an encoded command, in one entry with the other waiting commands. If this future is dropped
+    /// while the command is still queued, the command is not written.
     pub async fn write(self: &Arc<Self>, command: Vec<u8>) -> Outcome {
         let (reply, receiver) = oneshot::channel();
         let is_served = {
@@ -108,7 +111,8 @@ impl<C: Core> Batcher<C> {
         while let Some(batch) = self.next_batch() {
             let term = self.core.term();
             let written = tokio::spawn(self.clone().commit(batch));
-            // openraft may never respond for an entry of a former leader. Such an entry must not block the commands after it.
+            // openraft may never respond for an entry of a former leader. Such an entry must not block the
+            // commands after it.
             tokio::select! {
                 _ = written => {}
                 () = self.core.wait_for_step_down(term) => {}

@@ -1,5 +1,5 @@
-//! Tracks a new manager's progress in copying the swarm's data, and decides when it has caught up and may vote. `leader/joins.rs` runs
-//! the join and decides when to give up.
+//! Tracks a new manager's progress in copying the swarm's data, and decides when it has caught up and may
+//! vote. `leader/joins.rs` runs the join and decides when to give up.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ fn match_index(group: &Group, raft_id: u64) -> Option<u64> {
     Some(metrics.replication.as_ref()?.get(&raft_id)?.as_ref()?.index)
 }
 
-/// Waits until a learner has caught up. In each round the learner gets all that the log held when the round began. The
-/// learner has caught up when a round took less than an election timeout (Ongaro's thesis, 4.2.1). False: the Raft core
-/// has stopped.
+/// Waits until a learner has caught up. In each round the learner gets all that the log held when the round
+/// began. The learner has caught up when a round took less than an election timeout (Ongaro's thesis, 4.2.1).
+/// False: the Raft core has stopped.
 pub async fn wait_caught_up(group: &Group, raft_id: u64) -> bool {
     let mut metrics = group.raft().metrics();
     loop {
@@ -62,7 +62,8 @@ pub fn learner_progress(group: &Group) -> BTreeMap<u64, u32> {
     group.membership().learner_ids().map(copied).collect()
 }
 
-/// Whether this member's log lists the member itself, as a learner or a voter. No leader promotes a learner before that.
+/// Whether this member's log lists the member itself, as a learner or a voter. No leader promotes a learner
+/// before that.
 pub async fn is_listed(group: &Group) -> bool {
     let own = group.raft_id();
     let listed = group.raft().with_raft_state(move |state| {

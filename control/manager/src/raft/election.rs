@@ -1,6 +1,10 @@
-//! Runs elections. Decides when a manager without a leader campaigns, which of two candidates goes first, and how long a loser waits. `timing.rs` sets the range of timeouts, and `handlers.rs` handles vote requests.
+//! Runs elections. Decides when a manager without a leader campaigns, which of two candidates goes first, and
+//! how long a loser waits. `timing.rs` sets the range of timeouts, and `handlers.rs` handles vote requests.
 //!
-//! openraft 0.9 has no pre-vote, so its own elections are disabled. A member that has lost contact with the leader first polls the others. It becomes a candidate only if a quorum has lost contact too, and if its own log is recent enough to win. A member that was partitioned therefore does not depose the leader when it returns (Ongaro's thesis, 9.6).
+//! openraft 0.9 has no pre-vote, so its own elections are disabled. A member that has lost contact with the
+//! leader first polls the others. It becomes a candidate only if a quorum has lost contact too, and if its
+//! own log is recent enough to win. A member that was partitioned therefore does not depose the leader when
+//! it returns (Ongaro's thesis, 9.6).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +37,8 @@ pub struct PreVoteResult {
     pub last_log_id: Option<LogId>,
 }
 
-/// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer than this member's. `own` counts toward that majority.
+/// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer
+/// than this member's. `own` counts toward that majority.
 pub fn may_campaign(
     own: u64,
     own_last: Option<LogId>,
@@ -91,7 +96,8 @@ impl ElectionTimer {
     }
 }
 
-/// The timeout grows after each failed election. If members are slow to vote, another election would only invalidate the votes in flight.
+/// The timeout grows after each failed election. If members are slow to vote, another election would only
+/// invalidate the votes in flight.
 fn random_timeout(lost: u32) -> Duration {
     rand::random_range(MIN_ELECTION_TIMEOUT..MAX_ELECTION_TIMEOUT) * (1 << lost.min(MAX_DOUBLINGS))
 }
@@ -127,7 +133,8 @@ pub async fn run_elections(group: Arc<Group>) {
             continue;
         }
         if metrics.state.is_leader() && !alone {
-            // This leader has lost its quorum. openraft keeps retrying by itself, and there is nobody else to ask.
+            // This leader has lost its quorum. openraft keeps retrying by itself, and there is nobody else to
+            // ask.
             timer.reset();
             continue;
         }

@@ -1,5 +1,5 @@
-//! Runs this manager as a member of the Raft group. Starts and stops the Raft core, and tracks the members and the leader. Decides
-//! when a manager counts as unreachable in `docker node ls`.
+//! Runs this manager as a member of the Raft group. Starts and stops the Raft core, and tracks the members
+//! and the leader. Decides when a manager counts as unreachable in `docker node ls`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -55,7 +55,8 @@ pub struct LogStats {
     pub snapshot: u64,
 }
 
-/// This manager as a member of the Raft group. Heartbeats ([`super::heartbeat::Heartbeats`]) and proposals ([`super::propose::Proposer`]) build on it.
+/// This manager as a member of the Raft group. Heartbeats ([`super::heartbeat::Heartbeats`]) and proposals
+/// ([`super::propose::Proposer`]) build on it.
 pub struct Group {
     raft: Raft,
     raft_id: u64,
@@ -72,7 +73,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// Opens the store in `directory` and starts the Raft core. Fails if the store is locked, damaged or not complete.
+    /// Opens the store in `directory` and starts the Raft core. Fails if the store is locked, damaged or not
+    /// complete.
     pub async fn open(
         directory: &Path,
         cluster_id: &str,
@@ -120,7 +122,8 @@ impl Group {
         }
     }
 
-    /// Shuts down the Raft core once the store has halted this member. Conversely, halts the member if the core fails with a storage error.
+    /// Shuts down the Raft core once the store has halted this member. Conversely, halts the member if the
+    /// core fails with a storage error.
     pub async fn watch_store(self: Arc<Self>) {
         let mut halted = self.halted();
         let mut metrics = self.raft.metrics();
@@ -211,7 +214,8 @@ impl Group {
         self.leader.subscribe()
     }
 
-    /// Whether this member is the leader, and a quorum has acknowledged it within the lease. Members that are slow to replicate count too.
+    /// Whether this member is the leader, and a quorum has acknowledged it within the lease. Members that are
+    /// slow to replicate count too.
     pub fn is_leader(&self) -> bool {
         self.has_quorum_within(LEASE)
     }

@@ -1,4 +1,5 @@
-//! Handles the Raft requests of other managers: entries, snapshots, votes and heartbeats. Decides when this manager refuses its vote. `server/raft.rs` checks the sender, and `network.rs` is the sending side.
+//! Handles the Raft requests of other managers: entries, snapshots, votes and heartbeats. Decides when this
+//! manager refuses its vote. `server/raft.rs` checks the sender, and `network.rs` is the sending side.
 
 use std::time::Duration;
 

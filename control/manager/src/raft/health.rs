@@ -1,4 +1,5 @@
-//! Tracks which managers respond to the leader, and how far joining managers have caught up. `docker node ls` shows both, so followers regularly fetch them from the leader.
+//! Tracks which managers respond to the leader, and how far joining managers have caught up. `docker node ls`
+//! shows both, so followers regularly fetch them from the leader.
 
 use std::sync::Arc;
 

@@ -1,6 +1,10 @@
-//! Sends the leader's heartbeats to the other managers. Before a read or a membership change, the leader also runs a quorum check to learn which managers still follow it. This file sets the timeout of that check. It also sets how soon a leader with a hanging disk allows a new election. `timing.rs` sets the heartbeat interval, and `heartbeat_rounds.rs` counts the acknowledgements.
+//! Sends the leader's heartbeats to the other managers. Before a read or a membership change, the leader also
+//! runs a quorum check to learn which managers still follow it. This file sets the timeout of that check. It
+//! also sets how soon a leader with a hanging disk allows a new election. `timing.rs` sets the heartbeat
+//! interval, and `heartbeat_rounds.rs` counts the acknowledgements.
 //!
-//! Heartbeats have their own thread and connections, so they never wait for data, disks or planning. A leader that is merely slow thus stays leader. Elections run on the same thread.
+//! Heartbeats have their own thread and connections, so they never wait for data, disks or planning. A leader
+//! that is merely slow thus stays leader. Elections run on the same thread.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,7 +23,8 @@ use super::types::*;
 use crate::rpc::channel::call_with_timeout;
 use crate::rpc::wire::HeartbeatRequest;
 
-/// A leader whose Raft core is unresponsive for this long stops its heartbeats, which allows a new election. Swarm's followers wait equally long for their leader.
+/// A leader whose Raft core is unresponsive for this long stops its heartbeats, which allows a new election.
+/// Swarm's followers wait equally long for their leader.
 const CORE_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An unresponsive member gets only one heartbeat per this many heartbeat intervals.
@@ -27,7 +32,8 @@ const UNRESPONSIVE_INTERVAL_FACTOR: u32 = 2;
 /// Timeout of a quorum check. Even a member that was unresponsive gets several heartbeats in this time.
 pub(super) const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs `work` on a dedicated thread until it completes or `stop` is cancelled. The returned future completes when the thread ends.
+/// Runs `work` on a dedicated thread until it completes or `stop` is cancelled. The returned future completes
+/// when the thread ends.
 ///
 /// # Errors
 /// Fails if the thread cannot be started.
@@ -78,7 +84,8 @@ impl Heartbeats {
         }
     }
 
-    /// While this member is the leader, sends heartbeats to all members: once per interval, and whenever a quorum check requests a round. Runs until the Raft core stops.
+    /// While this member is the leader, sends heartbeats to all members: once per interval, and whenever a
+    /// quorum check requests a round. Runs until the Raft core stops.
     pub async fn run(self: Arc<Self>) {
         let mut changes = self.group.raft().server_metrics();
         let mut state: Option<TermState> = None;
@@ -162,7 +169,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns the term and the other members if this member is the leader. Returns `None` if its Raft core has stalled: a leader whose disk hangs must not remain leader.
+    /// Returns the term and the other members if this member is the leader. Returns `None` if its Raft core
+    /// has stalled: a leader whose disk hangs must not remain leader.
     fn term_and_followers(&self) -> Option<(u64, Vec<(u64, Member)>)> {
         let metrics = self.group.raft().metrics();
         let metrics = metrics.borrow();
@@ -185,7 +193,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns this leader and the members that acknowledge a heartbeat of `term` sent after the call began. Returns as soon as `is_enough` accepts the set.
+    /// Returns this leader and the members that acknowledge a heartbeat of `term` sent after the call began.
+    /// Returns as soon as `is_enough` accepts the set.
     async fn collect_acks(&self, term: u64, is_enough: impl Fn(&BTreeSet<u64>) -> bool) -> BTreeSet<u64> {
         let alone = BTreeSet::from([self.group.raft_id()]);
         if is_enough(&alone) {
@@ -219,13 +228,15 @@ impl Heartbeats {
         is_quorum(metrics.membership_config.membership().get_joint_config(), present)
     }
 
-    /// Whether a quorum confirms, after the call began, that it has cast no vote since this leader was elected in `term`.
+    /// Whether a quorum confirms, after the call began, that it has cast no vote since this leader was
+    /// elected in `term`.
     pub(super) async fn confirm_leadership(&self, term: u64) -> bool {
         let present = self.collect_acks(term, |present| self.is_quorum(present)).await;
         self.is_quorum(&present)
     }
 
-    /// Whether the learner and a quorum of the voters respond now. If so, they still form a quorum once the learner is a voter.
+    /// Whether the learner and a quorum of the voters respond now. If so, they still form a quorum once the
+    /// learner is a voter.
     pub async fn can_add(&self, learner: u64) -> bool {
         let is_enough = |present: &BTreeSet<u64>| present.contains(&learner) && self.is_quorum(present);
         is_enough(&self.collect_acks(self.group.term(), is_enough).await)

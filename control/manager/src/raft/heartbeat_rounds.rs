@@ -1,6 +1,8 @@
-//! Numbers the leader's heartbeat rounds, and remembers the last round that each member acknowledged. Also decides whether a set of members is a quorum. `heartbeat.rs` requests the rounds and sends the heartbeats.
+//! Numbers the leader's heartbeat rounds, and remembers the last round that each member acknowledged. Also
+//! decides whether a set of members is a quorum. `heartbeat.rs` requests the rounds and sends the heartbeats.
 //!
-//! Rounds use numbers instead of times, because the clock of a paused virtual machine stands still, and old acknowledgements would look fresh afterwards.
+//! Rounds use numbers instead of times, because the clock of a paused virtual machine stands still, and old
+//! acknowledgements would look fresh afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

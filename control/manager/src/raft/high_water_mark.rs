@@ -1,7 +1,10 @@
-//! Remembers the newest log entry that is known to be committed (`reached.json`). This manager votes only for a candidate that has
-//! this entry. Contains the notice "the disk of this manager was set back".
+//! Remembers the newest log entry that is known to be committed (`reached.json`). This manager votes only for
+//! a candidate that has this entry. Contains the notice "the disk of this manager was set back".
 //!
-//! After a backup is restored or a virtual machine is rolled back, a manager may lack entries that it had acknowledged. Its vote could then elect a leader that never had those entries. So each manager learns this commit high-water mark from a file outside its store, from the other managers and from the nodes (`rollback_detection.rs`).
+//! After a backup is restored or a virtual machine is rolled back, a manager may lack entries that it had
+//! acknowledged. Its vote could then elect a leader that never had those entries. So each manager learns this
+//! commit high-water mark from a file outside its store, from the other managers and from the nodes
+//! (`rollback_detection.rs`).
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +17,8 @@ use tokio::sync::watch;
 use super::types::{LogId, Vote};
 use crate::ca::identity::{IdentityError, write_private};
 
-/// Name of the file in the node's state directory. The file reveals a restored store. If the entire disk was restored, only other managers and nodes can reveal that.
+/// Name of the file in the node's state directory. The file reveals a restored store. If the entire disk was
+/// restored, only other managers and nodes can reveal that.
 pub const FILE: &str = "reached.json";
 
 /// The newest log position that is known to be committed.
@@ -57,7 +61,8 @@ struct MarkRecord {
     term: u64,
     leader: u64,
     index: u64,
-    /// Index of the newest committed entry that this manager stored itself. It may have learned of later entries from others.
+    /// Index of the newest committed entry that this manager stored itself. It may have learned of later
+    /// entries from others.
     own_index: u64,
     /// `vote_term` and `vote_leader` (a Raft id) are this manager's latest vote.
     vote_term: u64,
@@ -108,7 +113,9 @@ pub struct HighWaterMark {
 }
 
 impl HighWaterMark {
-    /// Reads the file next to the store in `directory`. A damaged file is treated as missing, since the other managers are queried too. `discard` drops the mark and so gives up any lost entries (`--force-new-cluster`). Blocking.
+    /// Reads the file next to the store in `directory`. A damaged file is treated as missing, since the other
+    /// managers are queried too. `discard` drops the mark and so gives up any lost entries
+    /// (`--force-new-cluster`). Blocking.
     pub fn open(directory: &Path, raft_id: u64, discard: bool) -> HighWaterMark {
         let path = file_path(directory);
         let written = match disk::read(&path) {
@@ -147,7 +154,8 @@ impl HighWaterMark {
             .map(|reached| Vote::new(reached.vote_term, reached.vote_leader))
     }
 
-    /// Returns the newest committed entry if the file shows that this manager once had entries beyond `last`. A manager that merely lags behind has lost nothing.
+    /// Returns the newest committed entry if the file shows that this manager once had entries beyond `last`.
+    /// A manager that merely lags behind has lost nothing.
     pub fn lost_entry(&self, last: Option<LogId>) -> Option<LogId> {
         let reached = (*self.written.lock())?;
         let had_more = reached.own_index > last.map_or(0, |last| last.index);
@@ -187,7 +195,8 @@ impl HighWaterMark {
         self.rollback.subscribe()
     }
 
-    /// Records that this manager had acknowledged an entry beyond the current end of its log. Returns true if no rollback was recorded before.
+    /// Records that this manager had acknowledged an entry beyond the current end of its log. Returns true if
+    /// no rollback was recorded before.
     pub fn record_rollback(&self, had: LogId, has: Option<LogId>) -> bool {
         self.observe(Some(had));
         let setback = Rollback {
@@ -201,7 +210,8 @@ impl HighWaterMark {
         })
     }
 
-    /// Persists the high-water mark and `vote`. `entry` is the newest committed entry that this manager has on disk. Blocking.
+    /// Persists the high-water mark and `vote`. `entry` is the newest committed entry that this manager has
+    /// on disk. Blocking.
     ///
     /// # Errors
     /// Fails if the file cannot be written. The old file is then kept.

@@ -1,5 +1,6 @@
-//! Records which log entries this manager has stored and applied. Also records what is known about the entries that it had earlier.
-//! `admission.rs`, `rollback_detection.rs` and `audit.rs` use this history to detect a disk that was rolled back.
+//! Records which log entries this manager has stored and applied. Also records what is known about the
+//! entries that it had earlier. `admission.rs`, `rollback_detection.rs` and `audit.rs` use this history to
+//! detect a disk that was rolled back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +47,8 @@ impl History {
         self.log.tip().max(self.lineage.borrow().last())
     }
 
-    /// Whether a member whose log ends with `last` may lead, as far as this member knows. A new member knows nothing.
+    /// Whether a member whose log ends with `last` may lead, as far as this member knows. A new member knows
+    /// nothing.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
         let is_new = self.last().is_none() && self.high_water_mark.committed().entry().is_none();
         !is_new && self.high_water_mark.may_lead(last)

@@ -1,4 +1,5 @@
-//! Lets the simulation inspect each manager in its process, from the moment the manager starts (`docs/contributing/testing.md`).
+//! Lets the simulation inspect each manager in its process, from the moment the manager starts
+//! (`docs/contributing/testing.md`).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
@@ -9,7 +10,8 @@ use super::propose::Proposer;
 
 static OBSERVER: OnceLock<fn(Inspector)> = OnceLock::new();
 
-/// For tests: from now on, `observer` is called for each manager that starts. Only the first call has an effect.
+/// For tests: from now on, `observer` is called for each manager that starts. Only the first call has an
+/// effect.
 pub fn observe(observer: fn(Inspector)) {
     OBSERVER.get_or_init(|| observer);
 }
@@ -71,7 +73,8 @@ impl Inspector {
         })
     }
 
-    /// Drops all entries that the snapshot covers, so that a lagging manager needs the snapshot. Returns false if the manager is gone.
+    /// Drops all entries that the snapshot covers, so that a lagging manager needs the snapshot. Returns
+    /// false if the manager is gone.
     pub async fn purge(&self) -> bool {
         let Some(raft) = self.0.upgrade().map(|proposer| proposer.group().raft().clone()) else {
             return false;

@@ -1,4 +1,5 @@
-//! Records when this manager last heard from a leader, and which votes it promised to candidates. This record determines when the manager may vote or campaign. `election.rs` runs the elections.
+//! Records when this manager last heard from a leader, and which votes it promised to candidates. This record
+//! determines when the manager may vote or campaign. `election.rs` runs the elections.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use tokio::time::Instant;
 
 use super::types::*;
 
-/// This member's contact with leaders, and its promises to candidates. One lock covers both, because an acknowledged leader relies on this member not voting for anybody else during the lease.
+/// This member's contact with leaders, and its promises to candidates. One lock covers both, because an
+/// acknowledged leader relies on this member not voting for anybody else during the lease.
 #[derive(Default)]
 pub struct LeaderLease {
     state: Mutex<LeaseState>,
@@ -46,7 +48,8 @@ impl LeaderLease {
         }
     }
 
-    /// Records whether the leader of `term` reports a quorum. A leader without a quorum does not count as the swarm's leader.
+    /// Records whether the leader of `term` reports a quorum. A leader without a quorum does not count as the
+    /// swarm's leader.
     pub fn record_quorum(&self, term: u64, lacks_quorum: bool) {
         self.state.lock().lacks_quorum = lacks_quorum.then_some(term);
     }
@@ -74,7 +77,8 @@ impl LeaderLease {
         true
     }
 
-    /// Must be called before this member votes in `term`. Returns false if it is still bound by a leader's lease.
+    /// Must be called before this member votes in `term`. Returns false if it is still bound by a leader's
+    /// lease.
     pub fn try_release(&self, term: u64, lease: Duration) -> bool {
         let mut state = self.state.lock();
         if state.is_bound(lease) {
@@ -84,7 +88,8 @@ impl LeaderLease {
         true
     }
 
-    /// Must be called before this member campaigns. If it returns true, [`Self::set_campaign_term`] must follow.
+    /// Must be called before this member campaigns. If it returns true, [`Self::set_campaign_term`] must
+    /// follow.
     pub fn try_begin_campaign(&self, lease: Duration) -> bool {
         let mut state = self.state.lock();
         if state.has_contact_within(lease) {
@@ -100,7 +105,9 @@ impl LeaderLease {
         state.min_term = state.min_term.max(term);
     }
 
-    /// Handles another member's pre-vote. Simultaneous candidates split the vote, so this member lets the other go first. If both are in a pre-vote, the longer log goes first, then the greater Raft id. Defers only once until the next leader contact, so that a member that cannot win does not block the others.
+    /// Handles another member's pre-vote. Simultaneous candidates split the vote, so this member lets the
+    /// other go first. If both are in a pre-vote, the longer log goes first, then the greater Raft id. Defers
+    /// only once until the next leader contact, so that a member that cannot win does not block the others.
     pub fn defer_to_candidate(&self, other: (Option<LogId>, u64), own: (Option<LogId>, u64)) {
         let mut state = self.state.lock();
         let goes_first = if state.is_pre_voting {

@@ -1,5 +1,6 @@
-//! Transfers leadership before the leader stops or is demoted, so that nobody waits for an election (Ongaro's thesis, 3.10). Chooses
-//! the successor, and sets the timeout of each step. Writes that arrive meanwhile wait for the next leader.
+//! Transfers leadership before the leader stops or is demoted, so that nobody waits for an election (Ongaro's
+//! thesis, 3.10). Chooses the successor, and sets the timeout of each step. Writes that arrive meanwhile wait
+//! for the next leader.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::rpc::channel::request_with_timeout;
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Disables the leader's heartbeats during a transfer, and re-enables them on drop. The transfer's future may be dropped at any step, because the leader's loops end as soon as the successor leads.
+/// Disables the leader's heartbeats during a transfer, and re-enables them on drop. The transfer's future may
+/// be dropped at any step, because the leader's loops end as soon as the successor leads.
 struct HeartbeatPause<'a> {
     group: &'a Group,
     has_yielded: &'a AtomicBool,
@@ -44,7 +46,8 @@ pub struct LeaderTransfer {
     writing: RwLock<()>,
     /// Set once a successor has been asked to lead. This member's state may be stale from then on.
     has_yielded: AtomicBool,
-    /// The last term in which a successor was asked. Members may vote for the successor at any time from then on.
+    /// The last term in which a successor was asked. Members may vote for the successor at any time from then
+    /// on.
     yielded_term: AtomicU64,
 }
 
@@ -86,14 +89,16 @@ impl LeaderTransfer {
     }
 }
 
-/// Whether a member will remain a manager. A successor that leaves or is demoted would only transfer leadership back.
+/// Whether a member will remain a manager. A successor that leaves or is demoted would only transfer
+/// leadership back.
 fn remains_manager(group: &Group, raft_id: u64) -> bool {
     let state = group.state().borrow().clone();
     let mut nodes = state.nodes.values();
     nodes.any(|node| node.raft_id == raft_id && node.spec.role() == Role::Manager && !node.has_left)
 }
 
-/// Finds a reachable voter that remains a manager and has the complete log. Does not wait if none is reachable.
+/// Finds a reachable voter that remains a manager and has the complete log. Does not wait if none is
+/// reachable.
 async fn find_successor(group: &Group) -> Option<(u64, Member)> {
     let deadline = Instant::now() + STEP_TIMEOUT;
     while Instant::now() < deadline {

@@ -1,8 +1,8 @@
-//! Remembers which leader wrote which log entries, to find the first entry at which two managers' logs differ. `admission.rs` reacts to
-//! such a difference.
+//! Remembers which leader wrote which log entries, to find the first entry at which two managers' logs
+//! differ. `admission.rs` reacts to such a difference.
 //!
-//! A lineage keeps only the first entry of each leader. Managers with the same entries have the same lineage, so the first
-//! difference shows where a manager lost entries.
+//! A lineage keeps only the first entry of each leader. Managers with the same entries have the same lineage,
+//! so the first difference shows where a manager lost entries.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ impl Lineage {
         &self.firsts
     }
 
-    /// The id of an applied entry; `None` for one that was not applied, or is so old that its leader is forgotten.
+    /// The id of an applied entry; `None` for one that was not applied, or is so old that its leader is
+    /// forgotten.
     pub fn at(&self, index: u64) -> Option<LogId> {
         if self.last.is_none_or(|last| index > last.index) {
             return None;

@@ -1,7 +1,8 @@
-//! Stores the Raft log and the vote for openraft. Both are fully checked at each start. `log/disk.rs` defines the tables.
+//! Stores the Raft log and the vote for openraft. Both are fully checked at each start. `log/disk.rs` defines
+//! the tables.
 //!
-//! One thread (`log/writer.rs`) writes all pending changes in one two-phase commit, and then acknowledges them. A failed commit stops
-//! the manager, because the contents of the disk are then unknown.
+//! One thread (`log/writer.rs`) writes all pending changes in one two-phase commit, and then acknowledges
+//! them. A failed commit stops the manager, because the contents of the disk are then unknown.
 
 mod disk;
 mod file;
@@ -49,7 +50,8 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// Opens the log, verifies every page and every encrypted record, and checks for gaps. With `must_exist`, a missing file is an error instead of a new log. Blocking.
+    /// Opens the log, verifies every page and every encrypted record, and checks for gaps. With `must_exist`,
+    /// a missing file is an error instead of a new log. Blocking.
     pub fn open(path: &Path, sealer: Arc<Sealer>, must_exist: bool) -> Result<LogStore, LogError> {
         let is_new = file::is_missing_or_empty(path)?;
         if must_exist && is_new {
@@ -92,13 +94,15 @@ impl LogStore {
 
     /// From now on, a purge waits until the snapshot on the disk holds the purged entries.
     ///
-    /// openraft 0.9 purges the log while it still installs a snapshot from the leader. If a crash or a full disk then kept the snapshot
-    /// from being stored, this manager would have neither the entries nor the snapshot.
+    /// openraft 0.9 purges the log while it still installs a snapshot from the leader. If a crash or a full
+    /// disk then kept the snapshot from being stored, this manager would have neither the entries nor the
+    /// snapshot.
     pub fn purge_behind(&mut self, snapshot_end: watch::Receiver<Option<LogId>>) {
         self.snapshot_end = Some(snapshot_end);
     }
 
-    /// Like [`Self::open`] for a log that must exist, but waits until a member that was just stopped has released it. A request in flight may hold it for a moment. Blocking.
+    /// Like [`Self::open`] for a log that must exist, but waits until a member that was just stopped has
+    /// released it. A request in flight may hold it for a moment. Blocking.
     pub fn open_released(path: &Path, sealer: &Arc<Sealer>) -> Result<LogStore, LogError> {
         for _ in 0..OPEN_ATTEMPTS {
             match Self::open(path, sealer.clone(), true) {
@@ -155,7 +159,8 @@ impl LogStore {
         })
     }
 
-    /// Returns the first entries of a range that fit into `limit` bytes, but at least one. The disk is read on another thread.
+    /// Returns the first entries of a range that fit into `limit` bytes, but at least one. The disk is read
+    /// on another thread.
     async fn entries(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         if is_empty(bounds) {
             return Ok(Vec::new());

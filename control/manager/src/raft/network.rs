@@ -1,5 +1,6 @@
-//! Sends log entries, snapshots and votes to the other managers. Sets the timeouts for slow managers and links, and the delay before
-//! retrying an unreachable manager. `log.rs` limits the size of an append, and `handlers.rs` is the receiving side.
+//! Sends log entries, snapshots and votes to the other managers. Sets the timeouts for slow managers and
+//! links, and the delay before retrying an unreachable manager. `log.rs` limits the size of an append, and
+//! `handlers.rs` is the receiving side.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -36,13 +37,15 @@ use crate::rpc::wire::{self, AppendOutcome};
 
 /// Max bytes of snapshot data per message. The slowest supported link transfers one message per second.
 const SNAPSHOT_CHUNK_SIZE: usize = 64 << 10;
-/// An append of up to this many bytes is sent without first checking whether the member already has the entries.
+/// An append of up to this many bytes is sent without first checking whether the member already has the
+/// entries.
 const SMALL_APPEND_BYTES: u64 = 16 << 10;
 /// Timeout for a call without payload. It is generous because the member's disk may be busy.
 const BASE_RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum throughput that a member must sustain, in bytes per second.
 const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
-/// A call in flight is considered lost if the member responds to nothing for this long, not even to heartbeats.
+/// A call in flight is considered lost if the member responds to nothing for this long, not even to
+/// heartbeats.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before retrying an unreachable member.
 const BACKOFF: Duration = Duration::from_millis(200);
@@ -57,7 +60,8 @@ pub struct Peers {
     last_response: Mutex<BTreeMap<u64, Instant>>,
     /// The latest heartbeat that each member acknowledged: its term and the time it was sent.
     heartbeat_acks: Mutex<BTreeMap<u64, (u64, Instant)>>,
-    /// Snapshot progress per member: the bytes handed to its connection so far, and the time of the latest chunk.
+    /// Snapshot progress per member: the bytes handed to its connection so far, and the time of the latest
+    /// chunk.
     snapshot_progress: Mutex<BTreeMap<u64, (u64, Instant)>>,
     /// The term in which this member campaigns because of a leadership transfer, or 0 if there has been none.
     transfer_term: AtomicU64,
@@ -121,14 +125,16 @@ impl Peers {
         &self.calls.dialer
     }
 
-    /// Drops all cached channels, so that later calls reconnect. Members refuse calls on a connection whose certificate has expired.
+    /// Drops all cached channels, so that later calls reconnect. Members refuse calls on a connection whose
+    /// certificate has expired.
     pub fn reset_channels(&self) {
         for channels in [&self.calls, &self.bulk, &self.heartbeats] {
             channels.open.lock().clear();
         }
     }
 
-    /// Call this only on the heartbeat thread: a channel's I/O runs on the runtime that first requested the channel.
+    /// Call this only on the heartbeat thread: a channel's I/O runs on the runtime that first requested the
+    /// channel.
     pub fn heartbeat(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
         Ok(RaftClient::new(self.heartbeats.get_or_connect(member)?))
     }
@@ -160,7 +166,8 @@ impl Peers {
         Ok(ReverseTunnelClient::new(self.calls.get_or_connect(member)?))
     }
 
-    /// Asks a member whether it has a leader, without starting an election. Returns `None` if it does not respond in time.
+    /// Asks a member whether it has a leader, without starting an election. Returns `None` if it does not
+    /// respond in time.
     pub async fn query_status(&self, member: &Member, deadline: Duration) -> Option<wire::PreVoteResponse> {
         let mut client = self.raft(member).ok()?;
         let request = wire::PreVoteRequest::default();
@@ -168,7 +175,8 @@ impl Peers {
         reply.await.ok()
     }
 
-    /// Asks a member for its clock time and, if it is the leader, for the reachable members. For `leaving`, see [`wire::HealthRequest`].
+    /// Asks a member for its clock time and, if it is the leader, for the reachable members. For `leaving`,
+    /// see [`wire::HealthRequest`].
     pub async fn health(
         &self,
         member: &Member,
@@ -212,7 +220,8 @@ impl Peers {
         self.last_response.lock().insert(raft_id, Instant::now());
     }
 
-    /// Returns when a member last responded or accepted a snapshot chunk. Chunks count because heartbeats may be lost while a snapshot saturates the link.
+    /// Returns when a member last responded or accepted a snapshot chunk. Chunks count because heartbeats may
+    /// be lost while a snapshot saturates the link.
     pub fn last_activity(&self, raft_id: u64) -> Option<Instant> {
         let answered = self.last_response.lock().get(&raft_id).copied();
         answered.max(self.snapshot_progress.lock().get(&raft_id).map(|(_, at)| *at))
@@ -271,7 +280,8 @@ impl RaftNetworkFactory<TypeConfig> for Arc<Peers> {
 
 type RpcError<E = RaftError<u64>> = RPCError<u64, Member, E>;
 
-/// Maps a gRPC status to openraft's error. A timeout is retried at once. Any other error causes a backoff, so that a refused connection is not retried in a tight loop.
+/// Maps a gRPC status to openraft's error. A timeout is retried at once. Any other error causes a backoff, so
+/// that a refused connection is not retried in a tight loop.
 fn rpc_error<E: std::error::Error>(status: &Status) -> RpcError<E> {
     match status.code() {
         Code::DeadlineExceeded => RPCError::Network(NetworkError::new(status)),
@@ -285,7 +295,8 @@ pub fn rpc_timeout(bytes: u64) -> Duration {
 }
 
 impl Connection {
-    /// Awaits the response to a call on the bulk channel. If the member times out or goes silent, the next call reconnects: TCP may take minutes to notice that a link works again.
+    /// Awaits the response to a call on the bulk channel. If the member times out or goes silent, the next
+    /// call reconnects: TCP may take minutes to notice that a link works again.
     async fn await_response<T>(
         &self,
         deadline: Duration,
@@ -346,7 +357,9 @@ impl Connection {
 }
 
 impl RaftNetwork<TypeConfig> for Connection {
-    /// A new leader searches for the end of a member's log by sending entries, starting from the middle of its own log, and commits nothing meanwhile. So before sending a large batch, this probes with empty appends whether the member already has the batch, and whether it has the entry before the batch.
+    /// A new leader searches for the end of a member's log by sending entries, starting from the middle of
+    /// its own log, and commits nothing meanwhile. So before sending a large batch, this probes with empty
+    /// appends whether the member already has the batch, and whether it has the entry before the batch.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,

@@ -1,8 +1,9 @@
-//! Lets managers without a leader exchange their addresses, so that they can elect a leader even after all addresses have changed.
-//! Decides where and how often a manager looks for the others. `rpc/address_overrides.rs` keeps the new addresses.
+//! Lets managers without a leader exchange their addresses, so that they can elect a leader even after all
+//! addresses have changed. Decides where and how often a manager looks for the others.
+//! `rpc/address_overrides.rs` keeps the new addresses.
 //!
-//! One known address is enough, because the manager at that address passes on the other addresses. Once there is a leader, each
-//! manager asks the leader to record its new address in the membership (`run/promote.rs`).
+//! One known address is enough, because the manager at that address passes on the other addresses. Once there
+//! is a leader, each manager asks the leader to record its new address in the membership (`run/promote.rs`).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -38,7 +39,8 @@ pub async fn run(group: Arc<Group>) {
     }
 }
 
-/// Contacts each member at its known address, and then tries all other addresses for those that did not respond.
+/// Contacts each member at its known address, and then tries all other addresses for those that did not
+/// respond.
 async fn discover(group: &Group, all: &[Member]) {
     let overrides = group.peers().dialer().overrides();
     let others: Vec<&Member> = all.iter().filter(|m| m.node_id != group.node_id()).collect();

@@ -1,5 +1,6 @@
-//! Sends writes and reads to the leader, with a timeout. A request fails at once if the swarm has long been without a leader. Refuses
-//! a demotion that would lose the quorum. Contains errors such as "The swarm does not have a leader".
+//! Sends writes and reads to the leader, with a timeout. A request fails at once if the swarm has long been
+//! without a leader. Refuses a demotion that would lose the quorum. Contains errors such as "The swarm does
+//! not have a leader".
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,9 +24,11 @@ use super::types::*;
 use crate::rpc::channel::request_with_timeout;
 use crate::rpc::wire::ProposeRequest;
 
-/// Timeout of a request, including the wait for a new leader. Same as in Swarm (moby daemon/cluster, `swarmRequestTimeout`).
+/// Timeout of a request, including the wait for a new leader. Same as in Swarm (moby daemon/cluster,
+/// `swarmRequestTimeout`).
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// After this long without a leader, new requests fail at once instead of waiting (swarmkit manager/state/raft, `lostQuorumTimeout`).
+/// After this long without a leader, new requests fail at once instead of waiting (swarmkit
+/// manager/state/raft, `lostQuorumTimeout`).
 const LOST_QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -89,7 +92,8 @@ impl Proposer {
         &self.group
     }
 
-    /// Transfers leadership to another manager. Writes wait meanwhile. Returns false if this manager is not the leader, or if no other manager took over.
+    /// Transfers leadership to another manager. Writes wait meanwhile. Returns false if this manager is not
+    /// the leader, or if no other manager took over.
     pub async fn transfer_leadership(&self) -> bool {
         self.transfer.run(&self.group).await
     }
@@ -99,13 +103,16 @@ impl Proposer {
         self.transfer.is_yielding()
     }
 
-    /// Commits a change through the leader, and waits until this manager has applied it. Retries until a leader responds. Retries are safe: the state machine recognizes the command by its request id and applies it only once ([`skep_swarm::core::answers`]).
+    /// Commits a change through the leader, and waits until this manager has applied it. Retries until a
+    /// leader responds. Retries are safe: the state machine recognizes the command by its request id and
+    /// applies it only once ([`skep_swarm::core::answers`]).
     pub async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
         self.propose_to(change, |_| true).await
     }
 
-    /// As [`Self::propose`], for a decision that this manager has made as the leader. Fails if another manager leads, because the
-    /// decision may be out of date: a leader that wakes from a pause still has the reports and the heartbeats of its term.
+    /// As [`Self::propose`], for a decision that this manager has made as the leader. Fails if another
+    /// manager leads, because the decision may be out of date: a leader that wakes from a pause still has the
+    /// reports and the heartbeats of its term.
     pub async fn propose_as_leader(&self, change: Change) -> Result<Applied, ControlError> {
         self.propose_to(change, |leader| leader.raft_id == self.group.raft_id())
             .await
@@ -204,7 +211,8 @@ impl Proposer {
         Err(ControlError::NoLeader)
     }
 
-    /// Runs [`Heartbeats::present_for`] on the leader. Returns `None` if the leader did not respond or is no longer the leader.
+    /// Runs [`Heartbeats::present_for`] on the leader. Returns `None` if the leader did not respond or is no
+    /// longer the leader.
     async fn reachable_from(&self, leader: &Leader, leaving: u64) -> Option<BTreeSet<u64>> {
         if leader.raft_id == self.group.raft_id() {
             let present = self.heartbeats.reachable_for_removal(leaving).await;
@@ -218,7 +226,8 @@ impl Proposer {
         reply.is_leader.then(|| reply.reachable.into_iter().collect())
     }
 
-    /// Returns a warning for users about this running manager: changes are missing, or its disk was rolled back.
+    /// Returns a warning for users about this running manager: changes are missing, or its disk was rolled
+    /// back.
     pub fn notice(&self) -> Option<String> {
         let rollback = *self.group.history().high_water_mark.rollback().borrow();
         let rollback = rollback.map(|rollback| rollback.message(self.group.history().last()));
@@ -234,7 +243,8 @@ impl Proposer {
             .map_or(Ok(()), |missing| Err(ControlError::Behind(missing)))
     }
 
-    /// Explains why the reachable managers elect no leader even if they form a quorum: none of them has every entry that is known to be committed.
+    /// Explains why the reachable managers elect no leader even if they form a quorum: none of them has every
+    /// entry that is known to be committed.
     fn missing_changes(&self) -> Option<String> {
         let past = &self.group.history().high_water_mark;
         let known = past.committed();
@@ -262,7 +272,8 @@ impl Proposer {
         }
     }
 
-    /// Commits an encoded command if this member is the leader. Returns `None` if it is not, or if it is transferring leadership.
+    /// Commits an encoded command if this member is the leader. Returns `None` if it is not, or if it is
+    /// transferring leadership.
     pub async fn write_local(&self, command: Vec<u8>) -> Result<Option<Applied>, ControlError> {
         let Some(_writing) = self.transfer.allow_write() else {
             return Ok(None);
@@ -277,7 +288,9 @@ impl Proposer {
         }
     }
 
-    /// Returns this leader's term if heartbeat acknowledgements can confirm its leadership and it has applied everything that earlier leaders committed. Heartbeats prove nothing once a leadership transfer has begun, because the successor still acknowledges them while it campaigns.
+    /// Returns this leader's term if heartbeat acknowledgements can confirm its leadership and it has applied
+    /// everything that earlier leaders committed. Heartbeats prove nothing once a leadership transfer has
+    /// begun, because the successor still acknowledges them while it campaigns.
     fn established_term(&self) -> Option<u64> {
         let term = {
             let metrics = self.group.raft().metrics();
@@ -290,7 +303,8 @@ impl Proposer {
         (!has_yielded && self.group.lease().accepts_term(term)).then_some(term)
     }
 
-    /// Returns the index that a read must wait for, confirmed by a quorum. Returns `None` if this member is not the leader.
+    /// Returns the index that a read must wait for, confirmed by a quorum. Returns `None` if this member is
+    /// not the leader.
     pub async fn read_index_local(&self) -> Result<Option<u64>, ControlError> {
         if self.is_transferring() {
             return Ok(None);
@@ -371,7 +385,9 @@ impl Proposer {
         }
     }
 
-    /// Waits for a leader until `deadline`. Fails at once if there has been no leader for a long time. Also fails as soon as this manager stops, for example after a demotion: a stopped manager still reports its last leader, and never learns of a new one.
+    /// Waits for a leader until `deadline`. Fails at once if there has been no leader for a long time. Also
+    /// fails as soon as this manager stops, for example after a demotion: a stopped manager still reports its
+    /// last leader, and never learns of a new one.
     pub async fn wait_leader(&self, deadline: Instant) -> Result<Leader, ControlError> {
         tokio::select! {
             biased;

@@ -1,4 +1,5 @@
-//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost response. `control/orchestrator/src/response_cache.rs` keeps the responses for such retries.
+//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost
+//! response. `control/orchestrator/src/response_cache.rs` keeps the responses for such retries.
 
 use std::collections::BTreeSet;
 

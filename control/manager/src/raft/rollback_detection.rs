@@ -1,6 +1,6 @@
-//! Checks after a start whether this manager's disk was rolled back. The evidence comes from the other managers and from nodes.
-//! Decides how long the manager waits for answers before it votes, and when it stops with "its disk was set back". Also records the
-//! newest committed entry for the next start.
+//! Checks after a start whether this manager's disk was rolled back. The evidence comes from the other
+//! managers and from nodes. Decides how long the manager waits for answers before it votes, and when it stops
+//! with "its disk was set back". Also records the newest committed entry for the next start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use super::propose::Proposer;
 use super::types::*;
 use crate::ca::commit_proof;
 
-/// How long an unresponsive member is queried before this manager votes without its response. Nodes look for a manager at least every two seconds, and report the latest index they have seen.
+/// How long an unresponsive member is queried before this manager votes without its response. Nodes look for
+/// a manager at least every two seconds, and report the latest index they have seen.
 const PEER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -74,7 +75,8 @@ async fn query_peer(group: &Group, raft_id: u64, member: &Member) -> Option<u64>
     Some(raft_id)
 }
 
-/// Returns the address of another reachable member that is, or follows, a leader with a quorum. Also works after this manager has stopped.
+/// Returns the address of another reachable member that is, or follows, a leader with a quorum. Also works
+/// after this manager has stopped.
 pub async fn find_peer_with_leader(group: &Group) -> Option<String> {
     let membership = group.membership();
     let others = membership.voter_ids().filter(|id| *id != group.raft_id());
@@ -111,7 +113,8 @@ async fn halt_if_entries_lost(group: &Group, membership: &Membership) {
     }
 }
 
-/// Persists this member's commit high-water mark. Its last applied entry counts only if that entry is on disk.
+/// Persists this member's commit high-water mark. Its last applied entry counts only if that entry is on
+/// disk.
 pub async fn persist_high_water_mark(group: &Arc<Group>) {
     let group = group.clone();
     let vote = group.raft().metrics().borrow().vote;
@@ -130,7 +133,8 @@ pub async fn persist_high_water_mark(group: &Arc<Group>) {
     }
 }
 
-/// Handles a node's report of the latest log index that it has seen. A leader that is behind this index halts, so that nothing is built on its outdated state.
+/// Handles a node's report of the latest log index that it has seen. A leader that is behind this index
+/// halts, so that nothing is built on its outdated state.
 pub async fn check_node_index(proposer: &Proposer, node_id: &str, seen: &CommitProof) {
     let group = proposer.group();
     let state = group.state().borrow().clone();
@@ -142,7 +146,8 @@ pub async fn check_node_index(proposer: &Proposer, node_id: &str, seen: &CommitP
         return;
     }
     group.history().high_water_mark.observe_index(seen.index);
-    // Confirm leadership with a quorum first. A deposed leader also lags behind the nodes, but it will soon learn of the new leader.
+    // Confirm leadership with a quorum first. A deposed leader also lags behind the nodes, but it will soon
+    // learn of the new leader.
     if seen.index > state.index
         && let Ok(Ok(Some(index))) = timeout(QUERY_TIMEOUT, proposer.read_index_local()).await
         && index < seen.index

@@ -1,6 +1,6 @@
-//! Adapts tokio as openraft's runtime, so that calls to other managers do not time out too early. By default, openraft cancels every
-//! call after one heartbeat interval and resends the data, even if the call is large or the receiver is busy. `network.rs` sets the
-//! real timeouts.
+//! Adapts tokio as openraft's runtime, so that calls to other managers do not time out too early. By default,
+//! openraft cancels every call after one heartbeat interval and resends the data, even if the call is large
+//! or the receiver is busy. `network.rs` sets the real timeouts.
 
 use std::future::Future;
 use std::time::Duration;
@@ -43,7 +43,9 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep_until(deadline)
     }
 
-    /// Disables openraft's timeouts for calls to members, which are recognized by their duration. Such calls get a heartbeat interval or an election timeout, so at most `CORE_LEASE`. openraft uses longer timeouts only to wait for a core that is shutting down.
+    /// Disables openraft's timeouts for calls to members, which are recognized by their duration. Such calls
+    /// get a heartbeat interval or an election timeout, so at most `CORE_LEASE`. openraft uses longer
+    /// timeouts only to wait for a core that is shutting down.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,

@@ -1,8 +1,9 @@
-//! Encrypts the Raft data that a manager stores. The keys are in `raft.key`, which can be locked with the unlock key (`ca/unlock_key.rs`).
-//! Contains the errors for a locked or damaged key file and for damaged records.
+//! Encrypts the Raft data that a manager stores. The keys are in `raft.key`, which can be locked with the
+//! unlock key (`ca/unlock_key.rs`). Contains the errors for a locked or damaged key file and for damaged
+//! records.
 //!
-//! Each record is sealed with XChaCha20-Poly1305 under a data key of this node, and can be decrypted only at the position for which it
-//! was written.
+//! Each record is sealed with XChaCha20-Poly1305 under a data key of this node, and can be decrypted only at
+//! the position for which it was written.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,7 +35,9 @@ pub enum SealError {
     Seal { table: &'static str, index: u64 },
 }
 
-/// The key file. Each slot holds a data key. A slot's `wrapping` says how the key is stored: 0 = in plaintext (no autolock), 1 = encrypted with the unlock key and `nonce`. While the unlock key is being changed, each data key has two slots.
+/// The key file. Each slot holds a data key. A slot's `wrapping` says how the key is stored: 0 = in plaintext
+/// (no autolock), 1 = encrypted with the unlock key and `nonce`. While the unlock key is being changed, each
+/// data key has two slots.
 #[derive(Clone, PartialEq, Message)]
 struct KeyFile {
     #[prost(uint32, tag = "1")]
@@ -82,7 +85,8 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Loads the key file, or creates it if it is missing (mode 0600, durable before this returns). `unlock` is needed if the file is locked.
+    /// Loads the key file, or creates it if it is missing (mode 0600, durable before this returns). `unlock`
+    /// is needed if the file is locked.
     pub fn open(
         path: &Path,
         cluster_id: &str,
@@ -228,7 +232,8 @@ impl KeySlot {
 /// Held while a key file is read, changed and written.
 static REWRITE_LOCK: Mutex<()> = Mutex::new(());
 
-/// Rewrites the key file so that each key in `locks` can unlock it. A `None` in `locks` leaves the file unlocked. `unlock` must open the current file. The data keys do not change.
+/// Rewrites the key file so that each key in `locks` can unlock it. A `None` in `locks` leaves the file
+/// unlocked. `unlock` must open the current file. The data keys do not change.
 pub fn relock(
     path: &Path,
     unlock: Option<&UnlockKey>,
@@ -247,7 +252,8 @@ pub fn relock(
     write_keys(path, &KeyFile { slots, ..file })
 }
 
-/// Keeps only one slot for each data key: the slot that `unlock` opens. Writes nothing if there is no other slot, or no file.
+/// Keeps only one slot for each data key: the slot that `unlock` opens. Writes nothing if there is no other
+/// slot, or no file.
 ///
 /// # Errors
 /// [`SealError::Locked`] if `unlock` does not open the file.

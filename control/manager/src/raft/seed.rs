@@ -1,5 +1,5 @@
-//! Writes the Raft store for a restored backup. The store starts with the given state and one member. `run/restore.rs` has the other
-//! steps of a restore.
+//! Writes the Raft store for a restored backup. The store starts with the given state and one member.
+//! `run/restore.rs` has the other steps of a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
@@ -22,8 +22,8 @@ use crate::ca::{Identity, UnlockKey};
 
 const FIRST_TERM: u64 = 1;
 
-/// Fills the empty `directory`. `address` is the member's `host:port`. The data key is locked with `lock` before it encrypts
-/// anything. On an error, the caller must remove the directory.
+/// Fills the empty `directory`. `address` is the member's `host:port`. The data key is locked with `lock`
+/// before it encrypts anything. On an error, the caller must remove the directory.
 pub async fn seed(
     directory: &Path,
     identity: &Identity,

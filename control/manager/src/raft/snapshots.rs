@@ -1,6 +1,7 @@
-//! Decides when to take a Raft snapshot. A snapshot is due after `--snapshot-interval` entries (`docker swarm update`), or when the
-//! new entries are large. openraft then purges the older log. This file sets how many bytes of log are kept for slow managers.
-//! `timing.rs` sets how many entries are kept, and the default interval.
+//! Decides when to take a Raft snapshot. A snapshot is due after `--snapshot-interval` entries
+//! (`docker swarm update`), or when the new entries are large. openraft then purges the older log. This file
+//! sets how many bytes of log are kept for slow managers. `timing.rs` sets how many entries are kept, and the
+//! default interval.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A log smaller than this never triggers a snapshot because of its size.
 const MIN_LOG_BYTE_LIMIT: u64 = 16 << 20;
 
-/// Returns the max log size in bytes. It applies separately to the entries after the snapshot and to those kept from before it. The limit grows with the snapshot, so that a large state is not rewritten every few changes, and a slow manager receives entries as long as they are smaller than a snapshot.
+/// Returns the max log size in bytes. It applies separately to the entries after the snapshot and to those
+/// kept from before it. The limit grows with the snapshot, so that a large state is not rewritten every few
+/// changes, and a slow manager receives entries as long as they are smaller than a snapshot.
 fn byte_limit(snapshot_bytes: u64) -> u64 {
     snapshot_bytes.max(MIN_LOG_BYTE_LIMIT)
 }

@@ -1,7 +1,9 @@
-//! Applies committed commands to the swarm's state, and reads and writes the snapshot file. Stops the manager if the swarm needs a
-//! newer version of Skep ("install a newer version on this node"). `snapshots.rs` decides when to take a snapshot.
+//! Applies committed commands to the swarm's state, and reads and writes the snapshot file. Stops the manager
+//! if the swarm needs a newer version of Skep ("install a newer version on this node"). `snapshots.rs`
+//! decides when to take a snapshot.
 //!
-//! The state is in memory and is published after every batch of entries. The snapshot is one encrypted file, replaced atomically.
+//! The state is in memory and is published after every batch of entries. The snapshot is one encrypted file,
+//! replaced atomically.
 
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
@@ -65,7 +67,8 @@ struct SnapshotFile {
     bytes: Arc<AtomicU64>,
     /// The last entry of the snapshot that is on the disk.
     end: watch::Sender<Option<LogId>>,
-    /// Held while the file is written: openraft may install a snapshot from the leader while it builds another one.
+    /// Held while the file is written: openraft may install a snapshot from the leader while it builds
+    /// another one.
     writing: Arc<Mutex<()>>,
 }
 
@@ -85,7 +88,8 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Starts from the snapshot, if there is one. Fails if this manager does not support the swarm's feature level. Blocking.
+    /// Starts from the snapshot, if there is one. Fails if this manager does not support the swarm's feature
+    /// level. Blocking.
     pub fn open(
         path: &Path,
         sealer: Arc<Sealer>,
@@ -156,7 +160,8 @@ impl StateMachine {
         self.file.bytes.clone()
     }
 
-    /// The last entry of the snapshot that is on the disk. The channel closes when no snapshot can be stored any more.
+    /// The last entry of the snapshot that is on the disk. The channel closes when no snapshot can be stored
+    /// any more.
     pub fn snapshot_end(&self) -> watch::Receiver<Option<LogId>> {
         self.file.end.subscribe()
     }
@@ -237,8 +242,8 @@ impl SnapshotFile {
             .map_err(MachineError::Record)
     }
 
-    /// Durable when this returns; a crash before leaves the old snapshot. Keeps a newer snapshot, because the log may no longer have the
-    /// entries between the two.
+    /// Durable when this returns; a crash before leaves the old snapshot. Keeps a newer snapshot, because the
+    /// log may no longer have the entries between the two.
     fn store(&self, record: &SnapshotRecord) -> Result<(), MachineError> {
         let _writing = self.writing.lock();
         let end = record.meta.last_log_id.map(LogId::from);
@@ -385,7 +390,8 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     }
 }
 
-/// The interval between state hashes, in nanoseconds of command time, so that all members hash at the same entries.
+/// The interval between state hashes, in nanoseconds of command time, so that all members hash at the same
+/// entries.
 const HASH_INTERVAL: Timestamp = 60_000_000_000;
 
 /// Whether a hash is due at a command with timestamp `now`. `last` is the previous command's.

@@ -1,5 +1,5 @@
-//! Opens a manager's Raft store: keys, log and snapshot. Distinguishes a damaged store from one that cannot be opened for another
-//! reason, such as a full disk.
+//! Opens a manager's Raft store: keys, log and snapshot. Distinguishes a damaged store from one that cannot
+//! be opened for another reason, such as a full disk.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-/// Interval of the leader's empty appends. They keep members up to date; liveness is signalled by the separate heartbeats.
+/// Interval of the leader's empty appends. They keep members up to date; liveness is signalled by the
+/// separate heartbeats.
 pub const EMPTY_APPEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of the leader's heartbeats ([`super::heartbeat`]).
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
-/// A leader counts as alive for this long after its last message. Voters refuse other candidates for the same time.
+/// A leader counts as alive for this long after its last message. Voters refuse other candidates for the same
+/// time.
 pub const LEASE: Duration = Duration::from_millis(800);
-/// openraft's own leader lease, set as short as possible. [`super::leader_lease`] tracks the real lease, which ends on a leadership transfer.
+/// openraft's own leader lease, set as short as possible. [`super::leader_lease`] tracks the real lease,
+/// which ends on a leadership transfer.
 pub const CORE_LEASE: Duration = Duration::from_millis(EMPTY_APPEND_INTERVAL.as_millis() as u64 + 2);
 pub const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(800);
 pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_millis(1400);

@@ -1,4 +1,5 @@
-//! openraft's type parameters: a command, its response, and a member of the Raft group. `record.rs` encodes them.
+//! openraft's type parameters: a command, its response, and a member of the Raft group. `record.rs` encodes
+//! them.
 
 use std::io::Cursor;
 
@@ -8,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::runtime::Runtime;
 
-/// One or more encoded commands (`batch.rs`). They stay encoded, so that the log stores and sends exactly what was proposed.
+/// One or more encoded commands (`batch.rs`). They stay encoded, so that the log stores and sends exactly
+/// what was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal(pub Vec<u8>);
 

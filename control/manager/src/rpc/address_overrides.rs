@@ -1,7 +1,8 @@
-//! Keeps the new addresses of managers that have moved, until the Raft membership has them. Connections to those managers go to the
-//! new addresses. `raft/peer_discovery.rs` finds these addresses.
+//! Keeps the new addresses of managers that have moved, until the Raft membership has them. Connections to
+//! those managers go to the new addresses. `raft/peer_discovery.rs` finds these addresses.
 //!
-//! These addresses are not stored. Every connection checks the other manager's certificate, so a wrong address does no harm.
+//! These addresses are not stored. Every connection checks the other manager's certificate, so a wrong
+//! address does no harm.
 
 use std::collections::{BTreeMap, VecDeque};
 

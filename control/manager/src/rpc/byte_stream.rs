@@ -1,7 +1,8 @@
-//! Tunnels a connection between a manager and a node through a gRPC stream, for example for a remote `docker exec`. Decides how much
-//! data is buffered for a slow reader.
+//! Tunnels a connection between a manager and a node through a gRPC stream, for example for a remote
+//! `docker exec`. Decides how much data is buffered for a slow reader.
 //!
-//! As with a socket, each direction closes separately. For example, `echo x | docker exec -i` closes its input first.
+//! As with a socket, each direction closes separately. For example, `echo x | docker exec -i` closes its
+//! input first.
 
 use std::io;
 use std::pin::Pin;
@@ -62,7 +63,8 @@ struct Incoming {
 }
 
 impl Drop for Incoming {
-    /// On the client, drains the response stream in the background until the server closes it. Dropping the stream would cancel the call and lose the data that has not been sent yet.
+    /// On the client, drains the response stream in the background until the server closes it. Dropping the
+    /// stream would cancel the call and lose the data that has not been sent yet.
     fn drop(&mut self) {
         if self.end == Side::Client
             && let Some(mut chunks) = self.chunks.take()

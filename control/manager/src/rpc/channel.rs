@@ -1,5 +1,6 @@
-//! Connects to managers. Sets the connect timeout, and how soon a dead connection is noticed. Returns the errors "did not answer in
-//! time" and "is not a manager of this swarm". `server/listener.rs` accepts the connections.
+//! Connects to managers. Sets the connect timeout, and how soon a dead connection is noticed. Returns the
+//! errors "did not answer in time" and "is not a manager of this swarm". `server/listener.rs` accepts the
+//! connections.
 //!
 //! Channels connect on demand, present this node's certificate, and accept only the expected manager.
 
@@ -31,8 +32,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A peer that disappears silently is detected after this interval plus [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long each end of a session waits for the other end, while the other end's kernel still acknowledges packets. Such a peer is
-/// slow or frozen, but not gone. A node leaves a frozen leader sooner (`client/leader_check.rs`).
+/// How long each end of a session waits for the other end, while the other end's kernel still acknowledges
+/// packets. Such a peer is slow or frozen, but not gone. A node leaves a frozen leader sooner
+/// (`client/leader_check.rs`).
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// DNS name in every manager's certificate.
@@ -67,9 +69,11 @@ enum DialError {
 /// A swarm member's own identity, and the managers that it trusts.
 #[derive(Clone)]
 pub struct Credentials {
-    /// The node's certificate and key. They are read on every dial, so that a renewed certificate takes effect.
+    /// The node's certificate and key. They are read on every dial, so that a renewed certificate takes
+    /// effect.
     pub identity: watch::Receiver<Identity>,
-    /// The advertised and the local `host:port` of this node's manager, if it is behind NAT. Many routers do not let a host connect to its own public address.
+    /// The advertised and the local `host:port` of this node's manager, if it is behind NAT. Many routers do
+    /// not let a host connect to its own public address.
     pub own_manager: Option<(String, String)>,
     pub managers: watch::Receiver<Managers>,
     pub clock: Clock,
@@ -103,7 +107,8 @@ impl Trust {
         }
     }
 
-    /// Checks that the peer is still a manager. Its certificate alone does not prove that: an address that this node learned earlier may belong to a former manager, whose certificate is still valid.
+    /// Checks that the peer is still a manager. Its certificate alone does not prove that: an address that
+    /// this node learned earlier may belong to a former manager, whose certificate is still valid.
     fn verify_manager(&self, names: Option<&CertClaims>) -> Result<(), Denied> {
         let (roster, clock) = match self {
             Trust::Member(credentials) => (credentials.managers.borrow().roster.clone(), &credentials.clock),
@@ -118,11 +123,13 @@ impl Trust {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Calls,
-    /// Messages of any size. HTTP/2 pings are off, because they would queue behind the data. The caller must detect a dead peer by other means.
+    /// Messages of any size. HTTP/2 pings are off, because they would queue behind the data. The caller must
+    /// detect a dead peer by other means.
     Bulk,
     /// Heartbeats between managers, which a dedicated thread serves ([`crate::raft::heartbeat`]).
     Heartbeats,
-    /// A node's session. It detects a dead host as quickly as other channels, but waits longer for a slow manager.
+    /// A node's session. It detects a dead host as quickly as other channels, but waits longer for a slow
+    /// manager.
     Session,
 }
 
@@ -172,7 +179,9 @@ impl Dialer {
         }
     }
 
-    /// Returns a channel to `host:port` that connects on first use and reconnects after a failure. `name` must appear in the peer's certificate: a node id or [`ANY_MANAGER`]. Nothing is dialed yet, so this fails only if the address is malformed.
+    /// Returns a channel to `host:port` that connects on first use and reconnects after a failure. `name`
+    /// must appear in the peer's certificate: a node id or [`ANY_MANAGER`]. Nothing is dialed yet, so this
+    /// fails only if the address is malformed.
     pub fn channel(&self, address: &str, name: &str) -> Result<Channel, ChannelError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|source| ChannelError {
             address: address.to_string(),
@@ -197,7 +206,8 @@ impl Dialer {
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
-    /// How long to wait for the process at the other end: [`SESSION_TIMEOUT`] for a session, and `usual` for other channels.
+    /// How long to wait for the process at the other end: [`SESSION_TIMEOUT`] for a session, and `usual` for
+    /// other channels.
     fn peer_timeout(&self, usual: Duration) -> Duration {
         if self.kind == Kind::Session {
             SESSION_TIMEOUT
@@ -258,7 +268,9 @@ impl Dialer {
     }
 }
 
-/// Makes the kernel end the connection if sent bytes are not acknowledged within `limit` (`TCP_USER_TIMEOUT` in tcp(7)). A kernel sends ACKs no matter how busy its processes are, so this detects a dead host or network. It also detects a peer whose receive buffer stays full for that long.
+/// Makes the kernel end the connection if sent bytes are not acknowledged within `limit` (`TCP_USER_TIMEOUT`
+/// in tcp(7)). A kernel sends ACKs no matter how busy its processes are, so this detects a dead host or
+/// network. It also detects a peer whose receive buffer stays full for that long.
 pub fn set_user_timeout(stream: &TcpStream, limit: Duration) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(limit))
 }
@@ -296,7 +308,8 @@ pub async fn call_with_timeout<Q, A, F: Future<Output = Result<tonic::Response<A
     }
 }
 
-/// Describes why a call failed. Uses the innermost cause, because tonic describes a failed connection only as "transport error" and "tcp connect error".
+/// Describes why a call failed. Uses the innermost cause, because tonic describes a failed connection only as
+/// "transport error" and "tcp connect error".
 pub fn describe_status(status: &tonic::Status) -> String {
     const UNTRUSTED: &str = "invalid peer certificate";
     let mut text = status.message().to_string();

@@ -1,4 +1,6 @@
-//! Splits large session messages into chunks. At both ends of a stream, tonic keeps a buffer as large as the largest message so far. A complete set of assignments lists all nodes, so without chunking the leader's buffers would grow quadratically with the number of nodes.
+//! Splits large session messages into chunks. At both ends of a stream, tonic keeps a buffer as large as the
+//! largest message so far. A complete set of assignments lists all nodes, so without chunking the leader's
+//! buffers would grow quadratically with the number of nodes.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
@@ -9,7 +11,8 @@ use super::wire::{Chunk, ManagerMessage, ManagerToNode};
 /// Max size of one chunk, in bytes.
 const MAX_CHUNK_SIZE: usize = 16 << 10;
 
-/// Manager side: splits a message into chunks if it is large. Unsplit messages may be sent between the chunks, but chunks of different messages must not be interleaved.
+/// Manager side: splits a message into chunks if it is large. Unsplit messages may be sent between the
+/// chunks, but chunks of different messages must not be interleaved.
 pub fn split(word: ManagerMessage) -> Vec<ManagerMessage> {
     if word.encoded_len() <= MAX_CHUNK_SIZE {
         return vec![word];
@@ -38,7 +41,8 @@ pub enum ChunkError {
 pub struct Reassembler(Vec<u8>);
 
 impl Reassembler {
-    /// Returns the complete message once it is available. Returns `None` if more chunks follow, or if only later versions know this kind of message.
+    /// Returns the complete message once it is available. Returns `None` if more chunks follow, or if only
+    /// later versions know this kind of message.
     ///
     /// # Errors
     /// Fails if the reassembled message is too large or cannot be decoded.

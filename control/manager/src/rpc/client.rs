@@ -1,5 +1,6 @@
-//! A node's session with the leader. Sends heartbeats, and sets the timeout for opening the session and the delay between attempts.
-//! `client/leader_check.rs` decides when to leave a silent manager. The node's other calls are in `client/node_client.rs`.
+//! A node's session with the leader. Sends heartbeats, and sets the timeout for opening the session and the
+//! delay between attempts. `client/leader_check.rs` decides when to leave a silent manager. The node's other
+//! calls are in `client/node_client.rs`.
 
 mod leader_check;
 mod node_client;
@@ -60,13 +61,15 @@ pub enum SessionEvent {
         manager: String,
     },
     Assignments(AssignmentsMessage),
-    /// The latest log position that this node has seen. The agent must persist it, and send it in the first `Hello` after a restart.
+    /// The latest log position that this node has seen. The agent must persist it, and send it in the first
+    /// `Hello` after a restart.
     Seen(CommitProof),
     /// A manager requests the log of a container on this node.
     Log(LogRequest),
     /// A manager requests a reverse tunnel, to send an API request for a container on this node.
     Visit(TunnelRequest),
-    /// The session ended, or no manager accepted one. Reports that were still queued are lost, so send the state of all tasks again after the next `Connected`.
+    /// The session ended, or no manager accepted one. Reports that were still queued are lost, so send the
+    /// state of all tasks again after the next `Connected`.
     Disconnected {
         reason: String,
     },
@@ -113,13 +116,16 @@ struct SessionClient {
     hello: NodeStatus,
     seen: Option<CommitProof>,
     contents: ContentCache,
-    /// The digest from the latest assignments. It is safe to report, because the agent either applies all assignments or starts a new client.
+    /// The digest from the latest assignments. It is safe to report, because the agent either applies all
+    /// assignments or starts a new client.
     peers_digest: Vec<u8>,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
     /// Addresses whose last call failed.
     failed: BTreeSet<String>,
-    /// Connections to the managers that have redirected this node since its last session, by address. During an election, all nodes ask these managers repeatedly, and each new connection would cost a TLS handshake.
+    /// Connections to the managers that have redirected this node since its last session, by address. During
+    /// an election, all nodes ask these managers repeatedly, and each new connection would cost a TLS
+    /// handshake.
     links: BTreeMap<String, Link>,
 }
 
@@ -202,7 +208,8 @@ impl SessionClient {
             };
             match opened {
                 Ok(OpenOutcome::Session(session)) => {
-                    // If the `Hello` changed while the session was opening, send the new one. A send error is ignored, because `serve` reports a broken session.
+                    // If the `Hello` changed while the session was opening, send the new one. A send error is
+                    // ignored, because `serve` reports a broken session.
                     if self.discard_stale()? {
                         let hello = wrap_message(AgentMessage::Status(self.hello.clone()));
                         session.outgoing.send(hello).await.unwrap_or_default();
@@ -242,7 +249,8 @@ impl SessionClient {
         self.events.send(event).await.map_err(|_| HandleDropped)
     }
 
-    /// Drops the messages queued for the previous session; the node resends its state in the new one. Returns true if the `Hello` has changed.
+    /// Drops the messages queued for the previous session; the node resends its state in the new one. Returns
+    /// true if the `Hello` has changed.
     fn discard_stale(&mut self) -> Result<bool, HandleDropped> {
         let mut has_changed = false;
         loop {
@@ -308,7 +316,8 @@ impl SessionClient {
         Ok(opened)
     }
 
-    /// Runs a session until it ends, or until its manager is silent and no longer the leader. Returns the reason.
+    /// Runs a session until it ends, or until its manager is silent and no longer the leader. Returns the
+    /// reason.
     async fn serve_until_replaced(
         &mut self,
         address: &str,
@@ -367,7 +376,8 @@ impl SessionClient {
         Ok(reason)
     }
 
-    /// Handles a message from the manager, and returns the event for the agent, if any. An error is the reason to end the session.
+    /// Handles a message from the manager, and returns the event for the agent, if any. An error is the
+    /// reason to end the session.
     fn handle_message(
         &mut self,
         message: ManagerToNode,

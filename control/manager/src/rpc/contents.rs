@@ -1,8 +1,9 @@
-//! Sends the content of each secret and config in its own message, separately from the assignments. A set of assignments can thus be
-//! larger than one message, and a node that switches to another manager gets only the contents that it lacks.
+//! Sends the content of each secret and config in its own message, separately from the assignments. A set of
+//! assignments can thus be larger than one message, and a node that switches to another manager gets only the
+//! contents that it lacks.
 //!
-//! The content of a secret or config never changes, so its id identifies the content. Contents are sent before the assignments, so a
-//! node acts on a set of assignments only after all its contents have arrived.
+//! The content of a secret or config never changes, so its id identifies the content. Contents are sent
+//! before the assignments, so a node acts on a set of assignments only after all its contents have arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +12,12 @@ use skep_model::{AssignmentsKind, AssignmentsMessage, PayloadAssignment, payload
 
 use super::wire::{CachedContents, ManagerMessage};
 
-/// The max number of keys in a `NodeStatus`, whose size is limited. The manager sends the other contents again.
+/// The max number of keys in a `NodeStatus`, whose size is limited. The manager sends the other contents
+/// again.
 const MAX_HELD: usize = 4096;
 
-/// Manager side: splits a message into one message per content that the node lacks, followed by the assignments without contents.
+/// Manager side: splits a message into one message per content that the node lacks, followed by the
+/// assignments without contents.
 pub fn split(message: ManagerMessage, held: &CachedContents) -> Vec<ManagerMessage> {
     let ManagerMessage::Assignments(mut assignments) = message else {
         return vec![message];
@@ -106,7 +109,8 @@ mod tests {
         )
     }
 
-    /// Handles the messages as a node does. Returns how many contents arrived separately from the assignments.
+    /// Handles the messages as a node does. Returns how many contents arrived separately from the
+    /// assignments.
     fn receive(contents: &mut ContentCache, words: Vec<ManagerMessage>) -> usize {
         let apart = words.len() - 1;
         for word in words {

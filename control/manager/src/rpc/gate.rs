@@ -1,5 +1,6 @@
-//! Closes connections between nodes on demand: all connections when this manager stops, or one node's connections when that node is
-//! removed. `server/authorization.rs` decides when a node loses its connections.
+//! Closes connections between nodes on demand: all connections when this manager stops, or one node's
+//! connections when that node is removed. `server/authorization.rs` decides when a node loses its
+//! connections.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,7 +15,8 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-/// Controls all inbound and outbound connections of this node. While the gate is closed, existing and new connections fail.
+/// Controls all inbound and outbound connections of this node. While the gate is closed, existing and new
+/// connections fail.
 #[derive(Default)]
 pub struct Gate {
     token: Mutex<CancellationToken>,

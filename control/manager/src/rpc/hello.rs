@@ -6,7 +6,8 @@ use skep_orchestrator::size_limits;
 use super::wire::NodeStatus;
 
 impl NodeStatus {
-    /// Returns `Unknown` for a node that cannot take tasks, so that it keeps its tasks and gets no new ones. `Down` would take its tasks away.
+    /// Returns `Unknown` for a node that cannot take tasks, so that it keeps its tasks and gets no new ones.
+    /// `Down` would take its tasks away.
     pub(crate) fn state(&self) -> NodeState {
         if self.is_unschedulable {
             NodeState::Unknown

@@ -1,4 +1,6 @@
-//! Secures a connection between the two nodes of a volume move or replication. Both nodes present their certificates. Each accepts only the node and the keys that the swarm's state names. A manager that relays such a connection sees only TLS records.
+//! Secures a connection between the two nodes of a volume move or replication. Both nodes present their
+//! certificates. Each accepts only the node and the keys that the swarm's state names. A manager that relays
+//! such a connection sees only TLS records.
 
 use std::io;
 use std::sync::Arc;
@@ -34,7 +36,8 @@ pub async fn connect_peer(
     Ok(Box::new(stream))
 }
 
-/// Performs the target node's side of the handshake, and also returns the peer's node id. The caller must apply a timeout.
+/// Performs the target node's side of the handshake, and also returns the peer's node id. The caller must
+/// apply a timeout.
 ///
 /// # Errors
 /// The handshake failed, or the other end is none of `peers`.

@@ -1,6 +1,7 @@
-//! Waits for the streams that this manager has requested from nodes. A stream is a log (`docker service logs`) or a connection
-//! (`docker exec` on another node). Each request has an id, which links the node's stream to the waiting client. A node counts as
-//! unavailable if its stream does not start in time.
+//! Waits for the streams that this manager has requested from nodes. A stream is a log
+//! (`docker service logs`) or a connection (`docker exec` on another node). Each request has an id, which
+//! links the node's stream to the waiting client. A node counts as unavailable if its stream does not start
+//! in time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use parking_lot::Mutex;
 use skep_model::id::object_id;
 use tokio::sync::oneshot;
 
-/// How long to wait for a node that responds to no request at all. A node that has just died still has a session with the leader.
+/// How long to wait for a node that responds to no request at all. A node that has just died still has a
+/// session with the leader.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Max number of [`SILENCE_TIMEOUT`] periods that a request waits while its node responds to other requests.
 const MAX_WAIT_PERIODS: usize = 12;
@@ -96,7 +98,8 @@ impl<T> PendingStreams<T> {
         }
     }
 
-    /// Removes the request `id` of `node_id`, and returns the sender that delivers the stream. Returns `None` if nobody is waiting for it.
+    /// Removes the request `id` of `node_id`, and returns the sender that delivers the stream. Returns `None`
+    /// if nobody is waiting for it.
     pub fn take(&self, id: &str, node_id: &str) -> Option<oneshot::Sender<T>> {
         let mut waiting = self.waiting.lock();
         if waiting.get(id)?.node_id != node_id {

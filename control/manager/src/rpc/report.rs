@@ -1,4 +1,5 @@
-//! The message in which a node reports the states of its tasks. A node splits a long list into several messages.
+//! The message in which a node reports the states of its tasks. A node splits a long list into several
+//! messages.
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, message, skip_field};
@@ -7,7 +8,8 @@ use skep_model::TaskReport;
 use skep_orchestrator::size_limits;
 
 const MAX_TASKS: usize = 1024;
-/// The max size of a message with several tasks. It is half of the session's limit in `control/manager/proto/`.
+/// The max size of a message with several tasks. It is half of the session's limit in
+/// `control/manager/proto/`.
 const MAX_BYTES: usize = 256 << 10;
 const REPORTS_TAG: u32 = 1;
 
@@ -49,7 +51,8 @@ impl Report {
     }
 }
 
-/// Unlike a derived decoder, this one stops at [`MAX_TASKS`]. An empty element grows about 80 times when it is decoded.
+/// Unlike a derived decoder, this one stops at [`MAX_TASKS`]. An empty element grows about 80 times when it
+/// is decoded.
 impl Message for Report {
     fn encode_raw(&self, buffer: &mut impl BufMut) {
         message::encode_repeated(REPORTS_TAG, &self.reports, buffer);

@@ -1,9 +1,11 @@
-//! Configures TLS between nodes: the trusted root certificates, and which callers need a certificate. The expiry of certificates is
-//! ignored here; `control/orchestrator/src/authorization.rs` decides when it matters.
+//! Configures TLS between nodes: the trusted root certificates, and which callers need a certificate. The
+//! expiry of certificates is ignored here; `control/orchestrator/src/authorization.rs` decides when it
+//! matters.
 //!
-//! A handshake between members proves only that the other end has the key of a certificate signed by the swarm's root. If TLS checked
-//! the expiry, a node with a wrong clock would be disconnected. Also, a swarm whose certificates expired while it was off could never
-//! restart. `control/orchestrator/src/authorization.rs` explains the trade-off.
+//! A handshake between members proves only that the other end has the key of a certificate signed by the
+//! swarm's root. If TLS checked the expiry, a node with a wrong clock would be disconnected. Also, a swarm
+//! whose certificates expired while it was off could never restart.
+//! `control/orchestrator/src/authorization.rs` explains the trade-off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +22,8 @@ use skep_model::CertClaims;
 use crate::ca::Identity;
 use crate::ca::subject::parse_names;
 
-/// The ALPN protocol of heartbeat connections. They use HTTP/2 like all others, but are served on a dedicated thread.
+/// The ALPN protocol of heartbeat connections. They use HTTP/2 like all others, but are served on a dedicated
+/// thread.
 pub const HEARTBEAT_ALPN: &[u8] = b"skep-pulses";
 
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +49,8 @@ impl TimeProvider for FixedTime {
     }
 }
 
-/// Returns the names in the peer's certificate. `None` if there is no certificate, or if it is not a node certificate.
+/// Returns the names in the peer's certificate. `None` if there is no certificate, or if it is not a node
+/// certificate.
 pub fn peer_names(certificates: Option<&[CertificateDer<'_>]>) -> Option<CertClaims> {
     parse_names(certificates?.first()?)
 }
@@ -63,7 +67,8 @@ fn roots(root_pem: &str) -> Result<RootCertStore, TlsError> {
     Ok(store)
 }
 
-/// Parses all certificates in a PEM text. There are two during a root rotation, or if a certificate comes with its intermediate.
+/// Parses all certificates in a PEM text. There are two during a root rotation, or if a certificate comes
+/// with its intermediate.
 fn certificates(pem: &str, what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
@@ -77,7 +82,8 @@ fn key(identity: &Identity) -> Result<PrivateKeyDer<'static>, TlsError> {
     })
 }
 
-/// Returns the TLS config for a manager's port. The client certificate is optional, because a joining node has none. Each method authorizes its caller by the certificate.
+/// Returns the TLS config for a manager's port. The client certificate is optional, because a joining node
+/// has none. Each method authorizes its caller by the certificate.
 pub fn server_config(identity: &Identity) -> Result<ServerConfig, TlsError> {
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots(&identity.root_pem)?), provider())
@@ -119,7 +125,8 @@ pub fn pinned_config(root_pem: &str) -> Result<ClientConfig, TlsError> {
     Ok(config)
 }
 
-/// Returns the TLS config with which a joining node fetches the root certificate. It accepts any server. That is safe, because the root's digest is checked against the token before anything else is sent.
+/// Returns the TLS config with which a joining node fetches the root certificate. It accepts any server. That
+/// is safe, because the root's digest is checked against the token before anything else is sent.
 pub fn unverified_config() -> Result<ClientConfig, TlsError> {
     let mut config = builder()?
         .dangerous()

@@ -1,4 +1,5 @@
-//! Locks or unlocks a manager's stored keys with the swarm's unlock key (`--autolock`). `ca/unlock_key.rs` defines the unlock key.
+//! Locks or unlocks a manager's stored keys with the swarm's unlock key (`--autolock`). `ca/unlock_key.rs`
+//! defines the unlock key.
 
 use std::path::Path;
 
@@ -8,9 +9,11 @@ use crate::ca::{Identity, UnlockKey};
 use crate::raft::seal::{self, SealError};
 use crate::raft::store::KEY_FILE;
 
-/// Locks the Raft store and the node's key with `new`, or unlocks them if `new` is `None`. `old` is the current unlock key. Fails if neither key opens them. Blocking.
+/// Locks the Raft store and the node's key with `new`, or unlocks them if `new` is `None`. `old` is the
+/// current unlock key. Fails if neither key opens them. Blocking.
 ///
-/// The two files cannot be changed atomically. So both unlock keys open the Raft keys while the node's key is rewritten. After a crash, whichever unlock key opens the node's key also opens the store.
+/// The two files cannot be changed atomically. So both unlock keys open the Raft keys while the node's key is
+/// rewritten. After a crash, whichever unlock key opens the node's key also opens the store.
 pub fn relock(
     state_dir: &Path,
     identity: &Identity,

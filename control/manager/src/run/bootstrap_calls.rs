@@ -1,7 +1,9 @@
-//! The first calls of a joining node, with their timeouts and errors such as "remote CA does not match fingerprint". The other steps
-//! of a join are in `join.rs`.
+//! The first calls of a joining node, with their timeouts and errors such as "remote CA does not match
+//! fingerprint". The other steps of a join are in `join.rs`.
 //!
-//! The node fetches the root certificate from an unverified server, and checks that certificate against the join token. Only then does the node send the token and ask for its own certificate. For that call, TLS trusts only this root.
+//! The node fetches the root certificate from an unverified server, and checks that certificate against the
+//! join token. Only then does the node send the token and ask for its own certificate. For that call, TLS
+//! trusts only this root.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +61,8 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
     Ok(root_pem)
 }
 
-/// Sends the token and a certificate request to a manager. The manager's certificate must be signed by `root_pem`.
+/// Sends the token and a certificate request to a manager. The manager's certificate must be signed by
+/// `root_pem`.
 pub async fn issue(
     address: &str,
     root_pem: &str,

@@ -1,4 +1,5 @@
-//! The errors that occur when a node creates, joins or restores a swarm, reads its files, or starts its manager.
+//! The errors that occur when a node creates, joins or restores a swarm, reads its files, or starts its
+//! manager.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! Reads, writes and removes a node's swarm files: `node.json`, certificates and `raft/`. `integrity.rs` checks that they are complete,
-//! and `ca/identity.rs` handles the certificate files.
+//! Reads, writes and removes a node's swarm files: `node.json`, certificates and `raft/`. `integrity.rs`
+//! checks that they are complete, and `ca/identity.rs` handles the certificate files.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -21,14 +21,16 @@ pub(super) const RAFT_DIR: &str = "raft";
 /// The format version of the entire state directory. Development builds stored no version.
 const FORMAT: u32 = 1;
 
-/// What a swarm member persists about itself across restarts, apart from its identity (`node.json` in the state directory).
+/// What a swarm member persists about itself across restarts, apart from its identity (`node.json` in the
+/// state directory).
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct MemberInfo {
     /// The node's Raft id, or 0 for a worker.
     pub raft_id: u64,
     pub listen: SocketAddr,
     pub advertise: String,
-    /// The managers' `host:port` addresses at the time of the join. Later changes arrive with the assignments.
+    /// The managers' `host:port` addresses at the time of the join. Later changes arrive with the
+    /// assignments.
     pub managers: Vec<String>,
 }
 
@@ -90,7 +92,8 @@ pub(super) fn load_member_info(state_dir: &Path) -> Result<Option<MemberInfo>, R
 /// Checks that this build may use the state directory. Writes nothing.
 ///
 /// # Errors
-/// The directory has another format. A damaged or unreadable file is no error here, because the agent runs with it and reports it.
+/// The directory has another format. A damaged or unreadable file is no error here, because the agent runs
+/// with it and reports it.
 pub fn check_format(state_dir: &Path) -> Result<(), RunError> {
     match load_member_info(state_dir) {
         Err(error @ RunError::Incompatible { .. }) => Err(error),

@@ -1,5 +1,6 @@
-//! `docker swarm init --force-new-cluster`: starts this node as the swarm's only manager, and keeps all entries of its Raft log.
-//! `agent/node/src/daemon/force_new_cluster.rs` decides when to refuse, and `control/orchestrator/src/apply/node.rs` changes the swarm's state.
+//! `docker swarm init --force-new-cluster`: starts this node as the swarm's only manager, and keeps all
+//! entries of its Raft log. `agent/node/src/daemon/force_new_cluster.rs` decides when to refuse, and
+//! `control/orchestrator/src/apply/node.rs` changes the swarm's state.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,7 +15,9 @@ use crate::ca::{Identity, UnlockKey};
 use crate::manager::Manager;
 use crate::raft::store::StoreOptions;
 
-/// Starts this node's stopped manager as the only manager of its swarm, and keeps everything in its log. `listen` and `advertise`, if given, replace the stored addresses. `after` is the generation that [`super::retained_store::restore_retained`] returned.
+/// Starts this node's stopped manager as the only manager of its swarm, and keeps everything in its log.
+/// `listen` and `advertise`, if given, replace the stored addresses. `after` is the generation that
+/// [`super::retained_store::restore_retained`] returned.
 pub async fn force_new_cluster(
     state_dir: &Path,
     identity: &Identity,

@@ -18,7 +18,8 @@ use crate::ca::{Identity, UnlockKey, token};
 use crate::clock::Clock;
 use crate::raft::store::StoreOptions;
 
-/// The [`LogPosition`] generation of a new swarm. It is 1, so that the swarm's certificates are newer than the default of a node outside any swarm.
+/// The [`LogPosition`] generation of a new swarm. It is 1, so that the swarm's certificates are newer than
+/// the default of a node outside any swarm.
 const FIRST_GENERATION: u64 = 1;
 
 /// The parameters of a new swarm. Zeros and empty lists select Swarm's defaults.
@@ -41,7 +42,8 @@ pub struct InitParams {
     pub clock: Clock,
 }
 
-/// Creates a swarm: CA, tokens, keys, a single-member Raft group, and the first command. Fails if this node is already in a swarm. On an error, nothing remains of the new swarm.
+/// Creates a swarm: CA, tokens, keys, a single-member Raft group, and the first command. Fails if this node
+/// is already in a swarm. On an error, nothing remains of the new swarm.
 pub async fn init(
     state_dir: &Path,
     listen: SocketAddr,

@@ -1,8 +1,8 @@
-//! Checks at startup that the node's swarm files are complete and not locked. Detects an interrupted init, join or leave ("was cut
-//! short: run it again"). `files.rs` reads and writes the files.
+//! Checks at startup that the node's swarm files are complete and not locked. Detects an interrupted init,
+//! join or leave ("was cut short: run it again"). `files.rs` reads and writes the files.
 //!
-//! An interrupted step leaves a marker file and can be repeated. If files are missing without a marker, the cause is unknown, so
-//! nothing is removed.
+//! An interrupted step leaves a marker file and can be repeated. If files are missing without a marker, the
+//! cause is unknown, so nothing is removed.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +25,8 @@ const ASSIGNMENT_CACHE_FILE: &str = "ledger.pb";
 /// If any of these files exists, the node has data of a swarm.
 const SWARM_FILES: [&str; 5] = [NODE_FILE, CERT_FILE, ROOT_FILE, RAFT_DIR, ASSIGNMENT_CACHE_FILE];
 
-/// Returns the step that was begun but not finished. An empty marker counts as a leave, because none of the remaining files is of use then.
+/// Returns the step that was begun but not finished. An empty marker counts as a leave, because none of the
+/// remaining files is of use then.
 pub fn unfinished_step(state_dir: &Path) -> Result<Option<Step>, RunError> {
     let path = state_dir.join(MARKER_FILE);
     let name = if_found(disk::read(&path)).on_file("read", &path)?;
@@ -48,7 +49,8 @@ pub fn finish(state_dir: &Path) -> Result<(), RunError> {
     remove(&state_dir.join(MARKER_FILE))
 }
 
-/// Whether the manager's store must already exist. If a join was interrupted before the store was created, the manager now creates it and asks to become a member.
+/// Whether the manager's store must already exist. If a join was interrupted before the store was created,
+/// the manager now creates it and asks to become a member.
 pub(super) fn store_must_exist(state_dir: &Path) -> Result<bool, RunError> {
     if unfinished_step(state_dir)?.is_none() {
         return Ok(true);
@@ -82,7 +84,8 @@ pub(super) fn check_empty(state_dir: &Path) -> Result<(), RunError> {
     }
 }
 
-/// Creates the directories for an init, a join or a restore. Removes the leftovers of such a step that a crash interrupted. Any other swarm files are an error.
+/// Creates the directories for an init, a join or a restore. Removes the leftovers of such a step that a
+/// crash interrupted. Any other swarm files are an error.
 pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
     if load_member_info(state_dir)?.is_some() {
         return Err(RunError::AlreadyMember);
@@ -98,7 +101,8 @@ pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
     make_dir(&raft_dir(state_dir))
 }
 
-/// Loads this node's `node.json` and identity. Returns `None` if the node is in no swarm. `unlock` opens locked files. Blocking.
+/// Loads this node's `node.json` and identity. Returns `None` if the node is in no swarm. `unlock` opens
+/// locked files. Blocking.
 ///
 /// # Errors
 /// Fails if a swarm file is missing, damaged or locked, or if an init, join or leave was interrupted.
@@ -137,7 +141,8 @@ pub fn load(
     Ok(Some((facts, identity)))
 }
 
-/// Fails if `unlock` does not open the Raft keys. Also cleans up after an interrupted change of the unlock key ([`super::autolock::relock`]).
+/// Fails if `unlock` does not open the Raft keys. Also cleans up after an interrupted change of the unlock
+/// key ([`super::autolock::relock`]).
 fn check_keys(keys: &Path, unlock: Option<&UnlockKey>) -> Result<(), RunError> {
     match seal::drop_other_locks(keys, unlock) {
         Ok(()) => {}
@@ -148,7 +153,8 @@ fn check_keys(keys: &Path, unlock: Option<&UnlockKey>) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Removes the swarm files, and keeps all others. This is the last step of a leave, after the manager has stopped.
+/// Removes the swarm files, and keeps all others. This is the last step of a leave, after the manager has
+/// stopped.
 pub fn clear(state_dir: &Path) -> Result<(), RunError> {
     for name in [NODE_FILE, CERT_FILE, ROOT_FILE] {
         remove(&state_dir.join(name))?;

@@ -1,6 +1,7 @@
-//! `docker swarm join`: gets a certificate, and starts a manager if the token is a manager token. Undoes everything on an error.
-//! Decides when a new manager may abandon its join. `bootstrap_calls.rs` calls the managers, `leader/joins.rs` is the leader's side, and
-//! `agent/node/src/daemon/join.rs` chooses the node's addresses.
+//! `docker swarm join`: gets a certificate, and starts a manager if the token is a manager token. Undoes
+//! everything on an error. Decides when a new manager may abandon its join. `bootstrap_calls.rs` calls the
+//! managers, `leader/joins.rs` is the leader's side, and `agent/node/src/daemon/join.rs` chooses the node's
+//! addresses.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -52,7 +53,8 @@ pub struct JoinOutcome {
     pub running: Option<RunningManager>,
 }
 
-/// Joins a swarm as a worker or a manager, depending on the token. `remote_addrs` are the `host:port` addresses of managers. After an error, this node is in no swarm.
+/// Joins a swarm as a worker or a manager, depending on the token. `remote_addrs` are the `host:port`
+/// addresses of managers. After an error, this node is in no swarm.
 pub async fn join(
     state_dir: &Path,
     listen: SocketAddr,
@@ -63,7 +65,8 @@ pub async fn join(
 ) -> Result<JoinOutcome, JoinError> {
     integrity::prepare(state_dir, Step::Join)?;
     let newest_level = params.newest_level;
-    // Bind before requesting a certificate, because a node that cannot listen must not become a manager. A worker needs no port, so the error is checked later.
+    // Bind before requesting a certificate, because a node that cannot listen must not become a manager. A
+    // worker needs no port, so the error is checked later.
     let listener = bind(listen).await;
     let clock = params.clock.clone();
     let joined = async {
@@ -188,7 +191,8 @@ async fn request_certificate(
                     },
                 });
             }
-            // Try the next manager only if this one was unreachable. A refusal would be the same from all managers.
+            // Try the next manager only if this one was unreachable. A refusal would be the same from all
+            // managers.
             Err(error @ JoinError::Unreachable { .. }) => last = error,
             Err(error) => return Err(error),
         }
@@ -196,9 +200,11 @@ async fn request_certificate(
     Err(last)
 }
 
-/// Asks the leader to make this manager a voter, and waits until it has the swarm's state. On an error, the manager is stopped.
+/// Asks the leader to make this manager a voter, and waits until it has the swarm's state. On an error, the
+/// manager is stopped.
 ///
-/// A manager that may already be a voter never aborts, because the quorum may need it. Its join counts as done, and the agent keeps retrying ([`super::promote::join_raft`]).
+/// A manager that may already be a voter never aborts, because the quorum may need it. Its join counts as
+/// done, and the agent keeps retrying ([`super::promote::join_raft`]).
 async fn become_member(
     state_dir: &Path,
     running: RunningManager,

@@ -1,5 +1,6 @@
-//! Carries out `docker node promote` and `demote` on the affected node. Starts or stops the node's manager while its tasks keep
-//! running, and removes the Raft store after a demotion. `leader/members.rs` changes the Raft group, or refuses the change.
+//! Carries out `docker node promote` and `demote` on the affected node. Starts or stops the node's manager
+//! while its tasks keep running, and removes the Raft store after a demotion. `leader/members.rs` changes the
+//! Raft group, or refuses the change.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +19,10 @@ use crate::rpc::client::NodeClient;
 /// How long the first copy of the state may take.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts the manager on a node whose certificate has the manager role. The manager is not a Raft member until [`join_raft`] succeeds. `raft_id` is the id that the swarm assigned. A store with another id is left over from an earlier period as a manager, and is removed. For the roster, see `ManagerConfig::initial_roster`.
+/// Starts the manager on a node whose certificate has the manager role. The manager is not a Raft member
+/// until [`join_raft`] succeeds. `raft_id` is the id that the swarm assigned. A store with another id is left
+/// over from an earlier period as a manager, and is removed. For the roster, see
+/// `ManagerConfig::initial_roster`.
 pub async fn promote(
     state_dir: &Path,
     identity: &Identity,
@@ -44,7 +48,8 @@ pub async fn promote(
     let facts = MemberInfo { raft_id, ..facts };
     let store = StoreOptions::new(config.newest_level);
     let running = start::assemble(config, store).await?;
-    // Write `node.json` only after the store exists, so that a restart finds the store that the file refers to.
+    // Write `node.json` only after the store exists, so that a restart finds the store that the file refers
+    // to.
     match files::store_member_info(state_dir, &facts) {
         Ok(()) => Ok(running),
         Err(error) => {
@@ -54,7 +59,8 @@ pub async fn promote(
     }
 }
 
-/// Asks the leader to make this manager a voter, or to change its address, and waits for the swarm's state. Fails if the leader cannot reach this manager at its advertised address.
+/// Asks the leader to make this manager a voter, or to change its address, and waits for the swarm's state.
+/// Fails if the leader cannot reach this manager at its advertised address.
 pub async fn join_raft(running: &RunningManager, managers: Managers) -> Result<(), JoinError> {
     let client = NodeClient::new(running.credentials(managers));
     client
@@ -69,7 +75,9 @@ pub async fn join_raft(running: &RunningManager, managers: Managers) -> Result<(
     }
 }
 
-/// Stops a demoted node's manager, if it is running, and removes its store. `generation` is the swarm's current generation. If it is newer than the one that the manager knew, the swarm continued without this manager. The store is then retained (`super::retained_store`), locked with `lock`.
+/// Stops a demoted node's manager, if it is running, and removes its store. `generation` is the swarm's
+/// current generation. If it is newer than the one that the manager knew, the swarm continued without this
+/// manager. The store is then retained (`super::retained_store`), locked with `lock`.
 pub async fn demote(
     state_dir: &Path,
     running: Option<RunningManager>,

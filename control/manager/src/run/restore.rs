@@ -1,8 +1,8 @@
-//! `skep restore`: restores a swarm from a backup, with this node as its only manager. Refuses while a manager of that swarm still
-//! answers. `control/orchestrator/src/restore.rs` changes the swarm's state.
+//! `skep restore`: restores a swarm from a backup, with this node as its only manager. Refuses while a
+//! manager of that swarm still answers. `control/orchestrator/src/restore.rs` changes the swarm's state.
 //!
-//! The node gets a new key, and a new certificate signed by the backup's root, so the age of the backup does not matter. The node
-//! becomes a member when `node.json` is written, and contacts no other node before that.
+//! The node gets a new key, and a new certificate signed by the backup's root, so the age of the backup does
+//! not matter. The node becomes a member when `node.json` is written, and contacts no other node before that.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -29,8 +29,8 @@ use crate::rpc::client::ping::is_manager_at;
 /// The port to try for a node that is a worker in the backup, because it may have been promoted since.
 const DEFAULT_MANAGER_PORT: u16 = 2377;
 
-/// Starts the restored manager. Also returns the unlock key, if the swarm locks its managers. On an error, nothing of the swarm
-/// remains on this node. After a crash, the call can be repeated.
+/// Starts the restored manager. Also returns the unlock key, if the swarm locks its managers. On an error,
+/// nothing of the swarm remains on this node. After a crash, the call can be repeated.
 pub async fn restore(
     state_dir: &Path,
     backup: Backup,

@@ -1,5 +1,6 @@
-//! Saves a manager's data in the folder `before-new-cluster-...` after another manager continued the swarm with `--force-new-cluster`.
-//! The folder may hold the only copy of acknowledged changes. An operator can remove the data or resume from it.
+//! Saves a manager's data in the folder `before-new-cluster-...` after another manager continued the swarm
+//! with `--force-new-cluster`. The folder may hold the only copy of acknowledged changes. An operator can
+//! remove the data or resume from it.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,8 @@ use crate::ca::identity::{CERT_FILE, ROOT_FILE};
 use crate::ca::{Identity, UnlockKey};
 use crate::raft::high_water_mark;
 
-/// Prefix of the directory's name. The suffix is the generation of the swarm that continued without this manager.
+/// Prefix of the directory's name. The suffix is the generation of the swarm that continued without this
+/// manager.
 const PREFIX: &str = "before-new-cluster-";
 
 /// Lists the directories with retained stores, oldest first.
@@ -28,7 +30,8 @@ fn generation(dir: &Path) -> Option<u64> {
     dir.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok()
 }
 
-/// Moves the store of a stopped manager to a new directory, together with everything that it needs to start again.
+/// Moves the store of a stopped manager to a new directory, together with everything that it needs to start
+/// again.
 pub(super) fn retain(
     state_dir: &Path,
     facts: &MemberInfo,
@@ -47,7 +50,9 @@ pub(super) fn retain(
     Ok(())
 }
 
-/// Restores the newest retained store, so that from its next start on this node is again the manager that it was. Returns the generation of the swarm that continued without it. Returns 0 and does nothing if this node is a manager, or if no store was retained. Blocking.
+/// Restores the newest retained store, so that from its next start on this node is again the manager that it
+/// was. Returns the generation of the swarm that continued without it. Returns 0 and does nothing if this
+/// node is a manager, or if no store was retained. Blocking.
 ///
 /// # Errors
 /// Fails if a file cannot be moved. The call is safe to retry.

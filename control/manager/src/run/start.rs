@@ -1,4 +1,5 @@
-//! Starts and stops all parts of a manager. Sets how long the parts may take to finish their work at shutdown.
+//! Starts and stops all parts of a manager. Sets how long the parts may take to finish their work at
+//! shutdown.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -39,7 +40,8 @@ use crate::server::{Authorizer, ServerState, bind, serve, serve_heartbeats};
 
 /// How long the loops may take to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for the Raft core to report its membership. A manager that never became a member reports none.
+/// How long to wait for the Raft core to report its membership. A manager that never became a member reports
+/// none.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the only manager of a swarm may take to become leader. It first has to replay its log.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,7 +61,8 @@ pub struct ManagerConfig {
     pub unlock: Option<UnlockKey>,
     /// The highest cluster version that this binary supports ([`skep_swarm::core::level`]).
     pub newest_level: u32,
-    /// The latest list of managers that this node received. It decides whom to trust until the manager's own state is newer.
+    /// The latest list of managers that this node received. It decides whom to trust until the manager's own
+    /// state is newer.
     pub initial_roster: Roster,
     pub clock: Clock,
 }
@@ -131,7 +134,8 @@ impl Drop for ShutdownGuard {
     }
 }
 
-/// Starts the manager on a node that is already a manager. Fails if a part of its store is missing, damaged or locked.
+/// Starts the manager on a node that is already a manager. Fails if a part of its store is missing, damaged
+/// or locked.
 pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
     let store = StoreOptions {
         newest_level: config.newest_level,
@@ -147,7 +151,9 @@ pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
     Ok(running)
 }
 
-/// Starts the only manager of a swarm. Former managers may be back, so all connections stay closed until `first` has succeeded and `finish` has stored the outcome. `first` is retried while there is no leader. On an error, the manager is stopped.
+/// Starts the only manager of a swarm. Former managers may be back, so all connections stay closed until
+/// `first` has succeeded and `finish` has stored the outcome. `first` is retried while there is no leader. On
+/// an error, the manager is stopped.
 pub(super) async fn start_sole_manager<T, F: Future<Output = Result<T, ControlError>>>(
     config: ManagerConfig,
     store: StoreOptions,
@@ -188,7 +194,8 @@ pub(super) async fn assemble_on(
     let credentials = Credentials {
         identity: current.clone(),
         own_manager: None,
-        // Members are dialed by node id, and the Raft membership decides who is a member. So no list of managers is needed.
+        // Members are dialed by node id, and the Raft membership decides who is a member. So no list of
+        // managers is needed.
         managers: watch::Sender::new(Managers::default()).subscribe(),
         clock: config.clock.clone(),
     };
@@ -311,17 +318,20 @@ impl RunningManager {
         self.group.clock().local()
     }
 
-    /// Whether this manager is a voter according to its own membership. False after a promotion, until the leader has added it.
+    /// Whether this manager is a voter according to its own membership. False after a promotion, until the
+    /// leader has added it.
     pub fn is_voter(&self) -> bool {
         let raft_id = self.raft_id;
         self.group.membership().voter_ids().any(|id| id == raft_id)
     }
 
-    /// Whether this manager is a voter and is listed with its current address. The address may have changed while it was down.
+    /// Whether this manager is a voter and is listed with its current address. The address may have changed
+    /// while it was down.
     pub fn is_member(&self) -> bool {
         let membership = self.group.membership();
         let known = membership.get_node(&self.raft_id);
-        // Check the state too. It gets a new address after the membership does, and the request may be interrupted in between.
+        // Check the state too. It gets a new address after the membership does, and the request may be
+        // interrupted in between.
         let state = self.manager.state().borrow().clone();
         let stored_address = state
             .nodes
@@ -332,7 +342,8 @@ impl RunningManager {
         self.is_voter() && !is_outdated && known.is_some_and(|member| member.address == self.advertise)
     }
 
-    /// Transfers leadership, stops the loops and closes the connections. The store closes when the last request in flight ends. This manager remains a member of its swarm.
+    /// Transfers leadership, stops the loops and closes the connections. The store closes when the last
+    /// request in flight ends. This manager remains a member of its swarm.
     pub async fn stop(self) {
         self.proposer.transfer_leadership().await;
         self.gate.close();

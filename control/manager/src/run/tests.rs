@@ -1,5 +1,5 @@
-//! Tests complete managers in one process, on the simulated kernel. The tests cover init, join, forwarded writes, failover, lost
-//! connections, restarts and node sessions.
+//! Tests complete managers in one process, on the simulated kernel. The tests cover init, join, forwarded
+//! writes, failover, lost connections, restarts and node sessions.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,5 +1,6 @@
-//! Enforces the limits for callers without a certificate, such as joining nodes, and sets how much they may send. `rpc/core/unauthenticated.rs`
-//! limits their connections, and `rpc/core/join_limiter.rs` limits the rate of joins.
+//! Enforces the limits for callers without a certificate, such as joining nodes, and sets how much they may
+//! send. `rpc/core/unauthenticated.rs` limits their connections, and `rpc/core/join_limiter.rs` limits the
+//! rate of joins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,7 +21,8 @@ use tonic::transport::server::Connected;
 use crate::rpc::core::join_limiter::JoinLimiter;
 use crate::rpc::core::unauthenticated::{ConnectionId, Source, UnauthenticatedConns, node_sources};
 
-/// Max bytes that an unauthenticated connection may send in total, so that it cannot exhaust memory. A join request takes a few kilobytes.
+/// Max bytes that an unauthenticated connection may send in total, so that it cannot exhaust memory. A join
+/// request takes a few kilobytes.
 pub const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 
 pub struct AdmissionControl {
@@ -34,7 +36,8 @@ struct Inner {
     joins: JoinLimiter,
     /// The nodes' addresses according to the swarm's state.
     nodes: BTreeSet<Source>,
-    /// The source of each node's latest authenticated connection. A NAT router may make it differ from the address in the state.
+    /// The source of each node's latest authenticated connection. A NAT router may make it differ from the
+    /// address in the state.
     last_sources: BTreeMap<String, Source>,
 }
 
@@ -48,7 +51,8 @@ impl Default for AdmissionControl {
 }
 
 impl AdmissionControl {
-    /// Registers a new connection, which is closed by cancelling `token`. If a limit is reached, this evicts an older connection or the new one.
+    /// Registers a new connection, which is closed by cancelling `token`. If a limit is reached, this evicts
+    /// an older connection or the new one.
     pub fn register(self: &Arc<Self>, address: IpAddr, token: &CancellationToken) -> ConnectionSlot {
         let source = Source::from(address);
         let mut inner = self.inner.lock();
@@ -84,7 +88,8 @@ impl AdmissionControl {
             .retain(|node_id, _| state.nodes.contains_key(node_id));
     }
 
-    /// Counts a join with a valid token against the rate limit, and protects the caller's connection from eviction.
+    /// Counts a join with a valid token against the rate limit, and protects the caller's connection from
+    /// eviction.
     ///
     /// # Errors
     /// If too many nodes have joined recently, returns the time to wait.
@@ -101,7 +106,8 @@ impl AdmissionControl {
     }
 }
 
-/// The slot of an unauthenticated connection, as its calls see it. The slot is freed when the last clone is dropped.
+/// The slot of an unauthenticated connection, as its calls see it. The slot is freed when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct ConnectionSlot(Arc<SlotInner>);
 
@@ -117,7 +123,8 @@ impl Drop for SlotInner {
     }
 }
 
-/// The stream of an unauthenticated connection. It fails once the peer has sent more than [`MAX_UNAUTHENTICATED_BYTES`] bytes.
+/// The stream of an unauthenticated connection. It fails once the peer has sent more than
+/// [`MAX_UNAUTHENTICATED_BYTES`] bytes.
 pub struct LimitedStream<S> {
     stream: S,
     slot: ConnectionSlot,

@@ -1,8 +1,9 @@
-//! Checks for each call to a manager whether the caller may use the method. Closes the connections of removed or demoted nodes after a
-//! short delay. `control/orchestrator/src/authorization.rs` defines what a certificate allows, and has the error texts.
+//! Checks for each call to a manager whether the caller may use the method. Closes the connections of removed
+//! or demoted nodes after a short delay. `control/orchestrator/src/authorization.rs` defines what a
+//! certificate allows, and has the error texts.
 //!
-//! The rule of each method is in `control/manager/proto/`, beside its name. A path without a rule is refused. The check comes before
-//! any of the call's content is read.
+//! The rule of each method is in `control/manager/proto/`, beside its name. A path without a rule is refused.
+//! The check comes before any of the call's content is read.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -28,16 +29,19 @@ use crate::rpc::gate::Peer;
 
 include!(concat!(env!("OUT_DIR"), "/access.rs"));
 
-/// How long a connection stays open after its node has lost access, so that the response to a leave request can still arrive.
+/// How long a connection stays open after its node has lost access, so that the response to a leave request
+/// can still arrive.
 const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Minimum interval between two access checks of all connections.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Max wait for a node change before checking anyway. The Raft membership can change without a change of the state.
+/// Max wait for a node change before checking anyway. The Raft membership can change without a change of the
+/// state.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Max time to produce a response, regardless of the caller's deadline.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The only method exempt from [`RESPONSE_TIMEOUT`]. A snapshot's duration depends on its size and the link, and its sender sets the deadline.
+/// The only method exempt from [`RESPONSE_TIMEOUT`]. A snapshot's duration depends on its size and the link,
+/// and its sender sets the deadline.
 const INSTALL_SNAPSHOT_PATH: &str = "/skep.v1.Raft/InstallSnapshot";
 
 /// Applies [`RESPONSE_TIMEOUT`] to a response.
@@ -157,7 +161,8 @@ impl Authorizer {
         self.with_view(names, |view| view.highest_access(names))
     }
 
-    /// Tracks a connection, so that it is closed when its node loses access. Returns false if the node has no access at all.
+    /// Tracks a connection, so that it is closed when its node loses access. Returns false if the node has no
+    /// access at all.
     pub(super) fn track_connection(&self, names: &Arc<CertClaims>, token: &CancellationToken) -> bool {
         let Some(level) = self.access_level(names) else {
             return false;
@@ -180,7 +185,8 @@ impl Authorizer {
                 .lock()
                 .retain(|node_id, _| nodes.contains_key(node_id));
             tokio::time::sleep(MIN_CHECK_INTERVAL).await;
-            // Wait only for node changes. Task and service changes do not affect access, and are constant in a busy swarm.
+            // Wait only for node changes. Task and service changes do not affect access, and are constant in
+            // a busy swarm.
             let changed = state.wait_for(|state| nodes.changes_to(&state.nodes).next().is_some());
             if let Ok(Err(_)) = tokio::time::timeout(MAX_CHECK_INTERVAL, changed).await {
                 return;
@@ -228,7 +234,8 @@ impl Authorizer {
         open.count() >= budget::MAX_CONNECTIONS
     }
 
-    /// Authorizes a request and limits its body. Methods for managers are not charged to a budget, because Raft must never wait.
+    /// Authorizes a request and limits its body. Methods for managers are not charged to a budget, because
+    /// Raft must never wait.
     fn accept(&self, request: &mut http::Request<Body>) -> Result<Option<Arc<Call>>, Status> {
         let policy = policy_for(request.uri().path())?;
         let mut call = None;
@@ -250,7 +257,8 @@ impl Authorizer {
                 .then_some(None)
                 .ok_or_else(unauthenticated);
         };
-        // A caller with a certificate must still belong to the swarm, even for methods that are open to anyone.
+        // A caller with a certificate must still belong to the swarm, even for methods that are open to
+        // anyone.
         let access = match access {
             Access::Anyone => Access::LeavingNode,
             other => other,

@@ -1,5 +1,6 @@
-//! Limits what one node can make a manager read and hold: the size of each message, the number of open calls, and the rate of requests.
-//! All connections of a node share one budget. A node that exceeds its rate is read more slowly, so none of its reports is lost.
+//! Limits what one node can make a manager read and hold: the size of each message, the number of open calls,
+//! and the rate of requests. All connections of a node share one budget. A node that exceeds its rate is read
+//! more slowly, so none of its reports is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::rpc::core::framing::Framing;
 const BYTES_PER_SECOND: f64 = 512.0 * 1024.0;
 /// The burst allowance: a node that was idle may send at once what its rate allows in this time.
 const BURST: Duration = Duration::from_secs(8);
-/// A node has only one live session. The rest of the limit is for replaced sessions whose connections have not timed out yet.
+/// A node has only one live session. The rest of the limit is for replaced sessions whose connections have
+/// not timed out yet.
 const MAX_SESSIONS: usize = 8;
 const MAX_UNARY_CALLS: usize = 64;
 const MAX_TRANSFERS: usize = 1024;
@@ -49,7 +51,8 @@ pub struct Budget {
     sessions: Arc<Semaphore>,
     unary_calls: Arc<Semaphore>,
     transfers: Arc<Semaphore>,
-    /// The time at which all requests so far would have completed at the sustained rate (the "theoretical arrival time" of GCRA).
+    /// The time at which all requests so far would have completed at the sustained rate (the "theoretical
+    /// arrival time" of GCRA).
     paid_at: Mutex<Instant>,
 }
 
@@ -103,7 +106,8 @@ impl Budget {
     }
 }
 
-/// Makes a request body fail at the header of a message above `max_message` bytes. With a `call`, each message is also charged.
+/// Makes a request body fail at the header of a message above `max_message` bytes. With a `call`, each
+/// message is also charged.
 pub fn limit_request(body: Body, max_message: usize, call: Option<Arc<Call>>) -> Body {
     let start = (body, Framing::default(), call);
     let frames = try_unfold(start, move |(mut body, mut framing, call)| async move {
@@ -126,7 +130,8 @@ pub fn limit_request(body: Body, max_message: usize, call: Option<Arc<Call>>) ->
     Body::new(StreamBody::new(frames))
 }
 
-/// Keeps the call open until its response is sent, because a response that the node does not read holds memory.
+/// Keeps the call open until its response is sent, because a response that the node does not read holds
+/// memory.
 pub fn hold_until_sent(body: Body, call: Option<Arc<Call>>) -> Body {
     let Some(call) = call else { return body };
     Body::new(body.map_frame(move |frame| {

@@ -1,8 +1,9 @@
-//! Issues certificates to new nodes with a valid join token, and renews the certificates of members. Also adds a new node to the
-//! swarm. `joining.rs` limits joins, and `ca/authority.rs` sets the lifetime of certificates.
+//! Issues certificates to new nodes with a valid join token, and renews the certificates of members. Also
+//! adds a new node to the swarm. `joining.rs` limits joins, and `ca/authority.rs` sets the lifetime of
+//! certificates.
 //!
-//! A certificate contains what the swarm's state says about the node, and the Raft index of that state. So a new node must be in the
-//! state before the node can get its certificate.
+//! A certificate contains what the swarm's state says about the node, and the Raft index of that state. So a
+//! new node must be in the state before the node can get its certificate.
 
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;
@@ -53,7 +54,8 @@ impl ServerState {
             .map_err(signing_status)
     }
 
-    /// Builds the response for a node that is already in the state. The certificate reflects the node's record there.
+    /// Builds the response for a node that is already in the state. The certificate reflects the node's
+    /// record there.
     fn issue_response(
         &self,
         key_request: &SigningRequest,
@@ -169,7 +171,8 @@ impl Ca for ServerState {
         Ok(Response::new(RenewResponse { cert_pem, root_pem }))
     }
 
-    /// Lets a node test its new certificate before it discards the old one. Reaching this handler means that the certificate was accepted.
+    /// Lets a node test its new certificate before it discards the old one. Reaching this handler means that
+    /// the certificate was accepted.
     async fn verify(&self, _request: Request<()>) -> Result<Response<()>, Status> {
         Ok(Response::new(()))
     }

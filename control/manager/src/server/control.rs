@@ -1,5 +1,6 @@
-//! Handles the writes and reads that other managers forward to the leader. Also handles requests for the overlay addresses of
-//! standalone containers, and reports about moves and backups. Refuses commands that the leader's version of Skep does not know.
+//! Handles the writes and reads that other managers forward to the leader. Also handles requests for the
+//! overlay addresses of standalone containers, and reports about moves and backups. Refuses commands that the
+//! leader's version of Skep does not know.
 
 use prost::Message;
 use skep_model::*;
@@ -20,7 +21,8 @@ fn to_status(error: ControlError) -> Status {
     }
 }
 
-/// Returns a refusal if this version does not know the command. In the log, such a command would halt every manager that does not know it.
+/// Returns a refusal if this version does not know the command. In the log, such a command would halt every
+/// manager that does not know it.
 fn refuse_unknown(command: &[u8]) -> Option<Applied> {
     let is_known = Command::decode(command).is_ok_and(|command| command.change.is_some());
     let refused = || Rejection {
@@ -36,7 +38,8 @@ fn refuse_unknown(command: &[u8]) -> Option<Applied> {
 }
 
 impl ServerState {
-    /// Commits a change on behalf of a node. A refusal by the state machine is a normal response, not an RPC error.
+    /// Commits a change on behalf of a node. A refusal by the state machine is a normal response, not an RPC
+    /// error.
     pub(super) async fn propose_for_node(&self, change: Change) -> Result<Response<ProposeResponse>, Status> {
         let applied = match self.proposer.propose(change).await {
             Ok(applied) => applied,

@@ -1,4 +1,5 @@
-//! Receives the leader's heartbeats (`raft/heartbeat.rs`) on a dedicated thread, so that they reach even a busy manager. The listener accepts these connections like all others, and then hands them to the thread.
+//! Receives the leader's heartbeats (`raft/heartbeat.rs`) on a dedicated thread, so that they reach even a
+//! busy manager. The listener accepts these connections like all others, and then hands them to the thread.
 
 use std::io;
 use std::os::fd::AsFd;

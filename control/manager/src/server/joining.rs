@@ -1,5 +1,6 @@
-//! Checks a joining node's token, and generates the node's id. Returns the errors "invalid join token" and "too many nodes have joined
-//! from this address or with this token". The limits are in `rpc/core/join_limiter.rs`.
+//! Checks a joining node's token, and generates the node's id. Returns the errors "invalid join token" and
+//! "too many nodes have joined from this address or with this token". The limits are in
+//! `rpc/core/join_limiter.rs`.
 
 use skep_model::id::object_id;
 use skep_model::{Cluster, Role};
@@ -18,7 +19,8 @@ pub fn node_id(csr_pem: &str) -> String {
 }
 
 impl ServerState {
-    /// Returns the role that the caller's token grants. `awaited_as` is set if the token belongs to an awaited node.
+    /// Returns the role that the caller's token grants. `awaited_as` is set if the token belongs to an
+    /// awaited node.
     pub(super) fn check_token(
         &self,
         cluster: &Cluster,
@@ -47,7 +49,8 @@ impl ServerState {
         Ok(invitation)
     }
 
-    /// Returns the id and Raft id of a node that was created for this key but never received the response. Its retry does not use up the token again. An awaited node has an id other than `node_id`.
+    /// Returns the id and Raft id of a node that was created for this key but never received the response.
+    /// Its retry does not use up the token again. An awaited node has an id other than `node_id`.
     pub(super) fn find_created_node(&self, node_id: &str, key: &[u8]) -> Option<(String, u64)> {
         let state = self.group.state().borrow().clone();
         let mut nodes = state.nodes.values();

@@ -1,7 +1,9 @@
-//! Serves the managers' port. Sets the timeouts for TLS handshakes, responses, idle connections and unauthenticated connections. Also limits the size of a joining node's messages. `rpc/core/unauthenticated.rs` limits the number of unauthenticated connections.
+//! Serves the managers' port. Sets the timeouts for TLS handshakes, responses, idle connections and
+//! unauthenticated connections. Also limits the size of a joining node's messages.
+//! `rpc/core/unauthenticated.rs` limits the number of unauthenticated connections.
 //!
-//! A caller with a node certificate can use all services, within the limits of `budget.rs`. Others can use only the certificate
-//! authority, with size and time limits.
+//! A caller with a node certificate can use all services, within the limits of `budget.rs`. Others can use
+//! only the certificate authority, with size and time limits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -67,8 +69,9 @@ pub struct ServerError {
 
 /// Binds the port. Nothing is served before [`serve`].
 ///
-/// Waits briefly for a port that is in use. The socket of a manager that has just stopped may still be open: while the agent starts
-/// a program such as `nft`, the child process holds a copy of every socket until its execve(2).
+/// Waits briefly for a port that is in use. The socket of a manager that has just stopped may still be open:
+/// while the agent starts a program such as `nft`, the child process holds a copy of every socket until its
+/// execve(2).
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServerError> {
     let mut retries = 0..BIND_RETRIES;
     loop {
@@ -106,7 +109,8 @@ impl Servers {
     }
 }
 
-/// Serves until `stop` is cancelled. Heartbeat connections are accepted here, but served by [`super::serve_heartbeats`].
+/// Serves until `stop` is cancelled. Heartbeat connections are accepted here, but served by
+/// [`super::serve_heartbeats`].
 pub async fn serve(
     listener: TcpListener,
     server_state: Arc<ServerState>,
@@ -186,7 +190,8 @@ async fn serve_unauthenticated(
         .await
 }
 
-/// Accepts connections. Each handshake runs in its own task, so none blocks this loop. [`super::admission::AdmissionControl`] limits their number.
+/// Accepts connections. Each handshake runs in its own task, so none blocks this loop.
+/// [`super::admission::AdmissionControl`] limits their number.
 async fn accept(
     listener: TcpListener,
     server_state: Arc<ServerState>,
@@ -284,7 +289,8 @@ async fn handshake(
                 if !server_state.guard.is_of_this_swarm(&names) {
                     return Ok(());
                 }
-                // Keep the connection briefly, so that any call gets the reason for the refusal. It occupies an unauthenticated slot meanwhile.
+                // Keep the connection briefly, so that any call gets the reason for the refusal. It occupies
+                // an unauthenticated slot meanwhile.
                 let token = token.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(LINGER_TIMEOUT).await;

@@ -1,5 +1,6 @@
-//! Requests a log from a node for `docker service logs`, and receives it. The request goes through the leader, but the node sends the
-//! log directly to the manager that serves the client. `rpc/pending_streams.rs` sets the timeout, and `control/api/src/logs.rs` handles the API request.
+//! Requests a log from a node for `docker service logs`, and receives it. The request goes through the
+//! leader, but the node sends the log directly to the manager that serves the client.
+//! `rpc/pending_streams.rs` sets the timeout, and `control/api/src/logs.rs` handles the API request.
 
 use std::pin::Pin;
 

@@ -1,6 +1,8 @@
-//! Receives the Raft requests of other managers, and limits the size of a snapshot. `raft/handlers.rs` handles the requests.
+//! Receives the Raft requests of other managers, and limits the size of a snapshot. `raft/handlers.rs`
+//! handles the requests.
 //!
-//! Each request must come from the Raft member that the caller's certificate names, and must be meant for this member.
+//! Each request must come from the Raft member that the caller's certificate names, and must be meant for
+//! this member.
 
 use skep_model::Subject;
 use skep_orchestrator::authorization::Access;
@@ -16,7 +18,8 @@ use crate::raft::types::*;
 use crate::rpc::wire::raft_server::Raft;
 use crate::rpc::wire::*;
 
-/// Max snapshot size in bytes. It exceeds any real state, and bounds the memory that a peer can make this manager use.
+/// Max snapshot size in bytes. It exceeds any real state, and bounds the memory that a peer can make this
+/// manager use.
 const MAX_SNAPSHOT_SIZE: usize = 1 << 30;
 
 /// Checks that the sender named in a request matches the caller's certificate.
@@ -32,7 +35,9 @@ fn check_sender(caller: &Subject, raft_id: u64) -> Result<(), Status> {
 }
 
 impl ServerState {
-    /// Checks that the request is addressed to this member. A manager that was offline may still use an earlier Raft id of this node. This member lacks that member's log, so its response must not be counted for the old id.
+    /// Checks that the request is addressed to this member. A manager that was offline may still use an
+    /// earlier Raft id of this node. This member lacks that member's log, so its response must not be counted
+    /// for the old id.
     fn check_recipient(&self, to: u64) -> Result<(), Status> {
         let own = self.group.raft_id();
         if to == own {

@@ -1,5 +1,6 @@
-//! Opens a node's session on the leader, or tells the node which manager leads. Refuses a node whose version of Skep is too old for
-//! the swarm. `leader/dispatcher.rs` handles the heartbeats, and `leader/dispatcher/feed.rs` sends the assignments.
+//! Opens a node's session on the leader, or tells the node which manager leads. Refuses a node whose version
+//! of Skep is too old for the swarm. `leader/dispatcher.rs` handles the heartbeats, and
+//! `leader/dispatcher/feed.rs` sends the assignments.
 
 use std::pin::Pin;
 
@@ -16,7 +17,8 @@ use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
 use crate::rpc::{chunking, contents};
 
-/// What a `NodeStatus` costs of the node's budget, in bytes. It becomes a log entry, and may change the assignments of all nodes.
+/// What a `NodeStatus` costs of the node's budget, in bytes. It becomes a log entry, and may change the
+/// assignments of all nodes.
 const HELLO_COST: usize = 64 << 10;
 
 /// Reads the node's next message. Its encoded size is already charged, so this adds the cost of handling it.

@@ -1,5 +1,5 @@
-//! A finding is a problem that a check found. It has a severity, a one-sentence description and a remedy. The swarm's rules
-//! (`control/orchestrator/src/health.rs`), the agent and `skep doctor` all report findings.
+//! A finding is a problem that a check found. It has a severity, a one-sentence description and a remedy. The
+//! swarm's rules (`control/orchestrator/src/health.rs`), the agent and `skep doctor` all report findings.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,8 @@ impl Severity {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The name of the check, such as `peer-vxlan`. Ids never change, because users refer to them to look up or silence findings.
+    /// The name of the check, such as `peer-vxlan`. Ids never change, because users refer to them to look up
+    /// or silence findings.
     pub id: String,
     pub severity: Severity,
     /// Says what is wrong and where, in one sentence without a full stop.

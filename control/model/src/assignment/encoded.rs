@@ -1,10 +1,13 @@
-//! Pre-encoded assignments. The leader sends most assignments to many nodes, so it encodes each one once and copies the bytes into each message. This works because in protobuf, concatenating two encoded sets gives the encoding of their union.
+//! Pre-encoded assignments. The leader sends most assignments to many nodes, so it encodes each one once and
+//! copies the bytes into each message. This works because in protobuf, concatenating two encoded sets gives
+//! the encoding of their union.
 
 use std::fmt;
 
 use prost::encoding::{WireType, decode_varint, encode_key, encode_varint};
 
-/// An encoded set with a single assignment. This is one protobuf map entry: the map's tag, a length, the key as field 1, and the assignment as field 2.
+/// An encoded set with a single assignment. This is one protobuf map entry: the map's tag, a length, the key
+/// as field 1, and the assignment as field 2.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EncodedAssignment(pub(super) Box<[u8]>);
 
@@ -36,7 +39,8 @@ pub struct EncodedChanges {
 }
 
 impl EncodedChanges {
-    /// Adds the change from `old` to `new`, which must have the same key. `None` means that the assignment is absent.
+    /// Adds the change from `old` to `new`, which must have the same key. `None` means that the assignment is
+    /// absent.
     pub fn add(&mut self, old: Option<&EncodedAssignment>, new: Option<&EncodedAssignment>) {
         match (old, new) {
             (_, Some(item)) if old != new => self.put.extend_from_slice(&item.0),

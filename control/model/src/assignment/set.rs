@@ -1,4 +1,6 @@
-//! The set of assignments that managers send to a node. Add new kinds of assignments here. The node stores the set on disk in the same form. This file also computes the difference between two sets. The individual assignments are defined in `assignment.rs`.
+//! The set of assignments that managers send to a node. Add new kinds of assignments here. The node stores
+//! the set on disk in the same form. This file also computes the difference between two sets. The individual
+//! assignments are defined in `assignment.rs`.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,8 @@ use crate::volume_move::MoveAssignment;
 use crate::volume_record::{VolumeAssignment, VolumeScanAssignment};
 use crate::volume_replication::{LeaseAssignment, ReplicationAssignment};
 
-/// One message of the assignment stream. If the node's set is not at index `applies_to`, the node starts a new stream.
+/// One message of the assignment stream. If the node's set is not at index `applies_to`, the node starts a
+/// new stream.
 #[derive(Clone, PartialEq, Message)]
 pub struct AssignmentsMessage {
     #[prost(enumeration = "AssignmentsKind", tag = "1")]
@@ -32,10 +35,12 @@ pub struct AssignmentsMessage {
     pub results_in: u64,
     #[prost(message, required, tag = "4")]
     pub changes: AssignmentChanges,
-    /// A digest of the peers in the resulting set. The node sends its last digest back when it opens a session.
+    /// A digest of the peers in the resulting set. The node sends its last digest back when it opens a
+    /// session.
     #[prost(bytes, tag = "5")]
     pub peers_digest: Vec<u8>,
-    /// Whether the changes of this COMPLETE message apply to [`Assignments::kept_peers`] instead of an empty set. The leader sets this if it recognized the node's digest.
+    /// Whether the changes of this COMPLETE message apply to [`Assignments::kept_peers`] instead of an empty
+    /// set. The leader sets this if it recognized the node's digest.
     #[prost(bool, tag = "6")]
     pub keeps_peers: bool,
 }
@@ -52,10 +57,12 @@ pub trait Assignment {
     fn insert_into(self, items: &mut Assignments);
 }
 
-/// Defines [`Assignments`] from a list of kinds. Each line gives the field's name, the assignment type, the protobuf tag, and the key of an assignment.
+/// Defines [`Assignments`] from a list of kinds. Each line gives the field's name, the assignment type, the
+/// protobuf tag, and the key of an assignment.
 macro_rules! items {
     ($($(#[$doc:meta])* $kind:ident: $item:ty = $tag:tt, |$one:ident| $key:expr;)+) => {
-        /// Everything that the managers send to a node: its tasks and attachments, the secrets and configs that its tasks use, the networks that it hosts, and the data that every node needs.
+        /// Everything that the managers send to a node: its tasks and attachments, the secrets and configs
+        /// that its tasks use, the networks that it hosts, and the data that every node needs.
         #[derive(Clone, PartialEq, Message)]
         pub struct Assignments {
             /// The swarm-wide settings. Absent until the node has received its first set.
@@ -148,7 +155,8 @@ items! {
     attachments: AttachmentAssignment = "10", |attachment| attachment.id.clone();
     /// Secrets and configs that this node's tasks use.
     payloads: PayloadAssignment = "11", |payload| payload_key(payload.kind(), &payload.id);
-    /// The swarm's gateway. Only nodes that run a gateway task get this field, `exposed`, `certificates` and `challenges`.
+    /// The swarm's gateway. Only nodes that run a gateway task get this field, `exposed`, `certificates` and
+    /// `challenges`.
     gateways: GatewayAssignment = "12", |gateway| gateway.service_id.clone();
     /// Services with labels that the gateway reads.
     exposed: ExposedServiceAssignment = "13", |service| service.service_id.clone();
@@ -162,7 +170,8 @@ items! {
     moves: MoveAssignment = "30", |of| of.id.clone();
     /// The backups, restores and other volume jobs that this node should run now.
     volume_jobs: VolumeJobAssignment = "31", |item| item.job.id.clone();
-    /// The backup repository (at most one). A node gets it only while it has `volume_jobs` or a volume to restore, and never stores it.
+    /// The backup repository (at most one). A node gets it only while it has `volume_jobs` or a volume to
+    /// restore, and never stores it.
     repositories: RepositoryAssignment = "33", |repository| repository.location.clone();
     /// The volume replications in which this node is the source or the standby.
     replications: ReplicationAssignment = "34", |replication| replication.id.clone();
@@ -181,7 +190,8 @@ pub struct AssignmentChanges {
     pub put: Assignments,
     /// The removed assignments (protobuf tag 2). Only the keys matter, and the values are empty.
     pub removed: Assignments,
-    /// Additional pre-encoded entries for both sets. Only the sender uses this field. The receiver decodes them into `put` and `removed`.
+    /// Additional pre-encoded entries for both sets. Only the sender uses this field. The receiver decodes
+    /// them into `put` and `removed`.
     pub encoded: EncodedChanges,
 }
 
@@ -192,7 +202,8 @@ impl AssignmentChanges {
             .all(|(_, items, more)| items.is_none() && more.is_empty())
     }
 
-    /// Returns the tag, the set and the pre-encoded bytes of both fields. An empty set is returned as `None`, because encoding a set makes prost build a default value of every kind.
+    /// Returns the tag, the set and the pre-encoded bytes of both fields. An empty set is returned as `None`,
+    /// because encoding a set makes prost build a default value of every kind.
     fn fields(&self) -> [(u32, Option<&Assignments>, &[u8]); 2] {
         [
             (1, &self.put, &self.encoded.put),

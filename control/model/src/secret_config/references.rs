@@ -1,6 +1,8 @@
-//! A service's references to secrets and configs. A reference sets the target, UID, GID and mode of the file in the container.
+//! A service's references to secrets and configs. A reference sets the target, UID, GID and mode of the file
+//! in the container.
 //!
-//! In JSON, `Secrets` and `Configs` have different field names (moby api/types/swarm/secret.go SecretReference, config.go ConfigReference).
+//! In JSON, `Secrets` and `Configs` have different field names (moby api/types/swarm/secret.go
+//! SecretReference, config.go ConfigReference).
 
 use prost::Message;
 use serde::de::IgnoredAny;
@@ -23,7 +25,8 @@ pub struct PayloadReference {
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct FileTarget {
-    /// A path or a file name. A plain file name is relative to /run/secrets for a secret, and to the root directory for a config.
+    /// A path or a file name. A plain file name is relative to /run/secrets for a secret, and to the root
+    /// directory for a config.
     #[prost(string, tag = "1")]
     pub name: String,
     /// `uid` and `gid` are numbers, but the API has them as strings.

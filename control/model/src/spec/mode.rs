@@ -1,7 +1,8 @@
-//! The mode of a service: replicated, global or job. This file also sets the default task counts, and reports the error "must specify
-//! only one service mode".
+//! The mode of a service: replicated, global or job. This file also sets the default task counts, and reports
+//! the error "must specify only one service mode".
 //!
-//! In JSON, `Mode` is an object with a single field, named after the mode (moby api/types/swarm/service.go ServiceMode).
+//! In JSON, `Mode` is an object with a single field, named after the mode (moby api/types/swarm/service.go
+//! ServiceMode).
 
 use prost::{Message, Oneof};
 use serde::de::Error as _;

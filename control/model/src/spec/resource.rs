@@ -1,12 +1,14 @@
-//! The JSON of generic resources, which users define with `dockerd --node-generic-resource`. A resource is an amount (`SSD=3`) or one
-//! named item (`GPU=UUID-1`). `control/orchestrator/src/generic_resources.rs` assigns resources to tasks.
+//! The JSON of generic resources, which users define with `dockerd --node-generic-resource`. A resource is an
+//! amount (`SSD=3`) or one named item (`GPU=UUID-1`). `control/orchestrator/src/generic_resources.rs` assigns
+//! resources to tasks.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::json::is_empty;
 
-/// Either an amount (`SSD=3`) or one named item (`GPU=UUID-1`). Two named GPUs are two resources. Mirrors `GenericResource` in swarmkit api/types.proto.
+/// Either an amount (`SSD=3`) or one named item (`GPU=UUID-1`). Two named GPUs are two resources. Mirrors
+/// `GenericResource` in swarmkit api/types.proto.
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
 #[serde(try_from = "GenericResourceJson", into = "GenericResourceJson")]
 pub struct GenericResource {
@@ -61,7 +63,8 @@ impl From<GenericResource> for GenericResourceJson {
 impl TryFrom<GenericResourceJson> for GenericResource {
     type Error = &'static str;
 
-    /// If both an amount and a name are present, the amount wins, as in moby daemon/cluster/convert/service.go.
+    /// If both an amount and a name are present, the amount wins, as in moby
+    /// daemon/cluster/convert/service.go.
     fn try_from(json: GenericResourceJson) -> Result<GenericResource, &'static str> {
         match (json.discrete_resource_spec, json.named_resource_spec) {
             (Some(discrete), _) => Ok(GenericResource {

@@ -1,5 +1,6 @@
-//! Gives a plain container (`docker run --network`, optionally with `--ip`) an address on an attachable network. Frees the address
-//! when the container is removed. Returns the errors "not manually attachable" and "Address already in use".
+//! Gives a plain container (`docker run --network`, optionally with `--ip`) an address on an attachable
+//! network. Frees the address when the container is removed. Returns the errors "not manually attachable" and
+//! "Address already in use".
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -90,7 +91,8 @@ fn allocate_requested(
         })
 }
 
-/// Stores the container's id and whether it has stopped, or removes the attachment. Removing twice is allowed, because nodes may retry.
+/// Stores the container's id and whether it has stopped, or removes the attachment. Removing twice is
+/// allowed, because nodes may retry.
 pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateAttachment) -> ApplyResult {
     let Some(attachment) = state.attachments.get(&c.id).cloned() else {
         return if c.remove {

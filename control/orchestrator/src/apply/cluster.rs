@@ -1,5 +1,6 @@
-//! Stores a new swarm with its ingress network, and updates the swarm's settings, join tokens and unlock key. Decides when a new root
-//! certificate replaces the old one (`docker swarm ca --rotate`). `control/api/src/swarm.rs` validates the settings.
+//! Stores a new swarm with its ingress network, and updates the swarm's settings, join tokens and unlock key.
+//! Decides when a new root certificate replaces the old one (`docker swarm ca --rotate`).
+//! `control/api/src/swarm.rs` validates the settings.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::state::ClusterState;
 /// The name that the API shows for the ingress network.
 const INGRESS_NETWORK_NAME: &str = "ingress";
 
-/// Stores the swarm, its first node and the ingress network. The node gets index 1, and also Raft id 1 if it is a manager.
+/// Stores the swarm, its first node and the ingress network. The node gets index 1, and also Raft id 1 if it
+/// is a manager.
 pub fn init(state: &mut ClusterState, at: ApplyContext, c: &InitCluster) -> ApplyResult {
     if state.cluster.is_some() {
         return Err(failed_precondition("the swarm is initialized already"));
@@ -69,7 +71,8 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateCluster) -> 
     if let Some(spec) = &c.spec {
         cluster.spec = spec.clone();
     }
-    // The swarm has an unlock key only while autolock is on (swarmkit manager/controlapi/cluster.go UpdateCluster).
+    // The swarm has an unlock key only while autolock is on (swarmkit manager/controlapi/cluster.go
+    // UpdateCluster).
     let locked = cluster.spec.encryption.auto_lock_managers;
     if !locked {
         cluster.unlock_key = String::new();
@@ -94,7 +97,8 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateCluster) -> 
     Ok(Applied::default())
 }
 
-/// Replaces the old root certificate. From now on, join tokens refer to the new root, and nodes trust only that root.
+/// Replaces the old root certificate. From now on, join tokens refer to the new root, and nodes trust only
+/// that root.
 pub fn finish_rotation(state: &mut ClusterState, at: ApplyContext, c: &FinishRootRotation) -> ApplyResult {
     let Some(cluster) = &mut state.cluster else {
         return Err(failed_precondition("the swarm is not initialized"));

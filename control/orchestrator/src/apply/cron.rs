@@ -1,7 +1,9 @@
-//! Starts and ends the runs of a scheduled service, keeps their history, and updates the schedule when labels change. Returns the
-//! errors "it has no schedule" and "runs already". `plan/orchestrate/cron.rs` decides when a run is due.
+//! Starts and ends the runs of a scheduled service, keeps their history, and updates the schedule when labels
+//! change. Returns the errors "it has no schedule" and "runs already". `plan/orchestrate/cron.rs` decides
+//! when a run is due.
 //!
-//! Each scheduled time is handled only once: a command is refused unless its scheduled time is later than the last handled time.
+//! Each scheduled time is handled only once: a command is refused unless its scheduled time is later than the
+//! last handled time.
 
 use std::sync::Arc;
 
@@ -87,7 +89,8 @@ fn finish_run(cron: &mut CronStatus, at: ApplyContext, c: &RunService) {
     }
 }
 
-/// Records that a scheduled run was skipped or missed. Consecutive runs with the same outcome share one history entry.
+/// Records that a scheduled run was skipped or missed. Consecutive runs with the same outcome share one
+/// history entry.
 fn record_skipped(cron: &mut CronStatus, c: &RunService) {
     let first_tick = if c.first_tick == 0 { c.tick } else { c.first_tick };
     match cron.runs.last_mut() {
@@ -101,7 +104,8 @@ fn record_skipped(cron: &mut CronStatus, c: &RunService) {
     }
 }
 
-/// Shortens the history to `limit` entries by dropping the oldest runs. Never drops a run that is still running.
+/// Shortens the history to `limit` entries by dropping the oldest runs. Never drops a run that is still
+/// running.
 fn trim_history(cron: &mut CronStatus, limit: u32) {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let mut surplus = cron.runs.len().saturating_sub(limit);
@@ -115,7 +119,8 @@ fn trim_history(cron: &mut CronStatus, limit: u32) {
     });
 }
 
-/// Updates the service's cron status to match the service's labels and the swarm's labels. `before` is the previous schedule.
+/// Updates the service's cron status to match the service's labels and the swarm's labels. `before` is the
+/// previous schedule.
 pub(super) fn sync_status(
     state: &ClusterState,
     at: ApplyContext,

@@ -1,4 +1,6 @@
-//! Raises the swarm's feature level (`skep upgrade finish`) if every node supports the new level. Also records when all nodes first supported the next level. `control/orchestrator/src/feature_level.rs` explains feature levels and when they rise automatically.
+//! Raises the swarm's feature level (`skep upgrade finish`) if every node supports the new level. Also
+//! records when all nodes first supported the next level. `control/orchestrator/src/feature_level.rs`
+//! explains feature levels and when they rise automatically.
 
 use std::sync::Arc;
 
@@ -31,7 +33,8 @@ pub fn raise(state: &mut ClusterState, at: ApplyContext, c: &RaiseLevel) -> Appl
     Ok(Applied::default())
 }
 
-/// Records the time since which all nodes support the next level. Call this when a node joins, leaves or changes its version.
+/// Records the time since which all nodes support the next level. Call this when a node joins, leaves or
+/// changes its version.
 pub fn track_next_level(state: &mut ClusterState, at: ApplyContext) {
     let is_supported =
         !state.nodes.is_empty() && state.nodes.values().all(|node| node.max_level > state.level());

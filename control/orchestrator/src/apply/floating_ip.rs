@@ -1,8 +1,10 @@
-//! Adds, removes and moves floating IPs, and limits their number. A new address must not belong to a node or to a network's
-//! subnet. An address cannot be removed while a service uses it. This module also refuses invalid values of `skep.ingress.allow`,
-//! and refuses `skep.ingress.mode=dsr` if the network drops DSR packets.
+//! Adds, removes and moves floating IPs, and limits their number. A new address must not belong to a node or
+//! to a network's subnet. An address cannot be removed while a service uses it. This module also refuses
+//! invalid values of `skep.ingress.allow`, and refuses `skep.ingress.mode=dsr` if the network drops DSR
+//! packets.
 //!
-//! The planner ranks the nodes for each address. A ranking is dropped if the address has changed since the plan was made.
+//! The planner ranks the nodes for each address. A ranking is dropped if the address has changed since the
+//! plan was made.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,7 +19,8 @@ use crate::ipam;
 use crate::network::allow_list;
 use crate::state::{ClusterState, node_name};
 
-/// The limit exists because every node keeps a table of all floating IPs, and must renew a lease for each address it holds.
+/// The limit exists because every node keeps a table of all floating IPs, and must renew a lease for each
+/// address it holds.
 const MAX_ADDRESSES: usize = 256;
 
 /// Adds a floating IP. No node may hold the address until the leader's next plan ranks the nodes.
@@ -151,7 +154,8 @@ pub fn move_to(state: &mut ClusterState, at: ApplyContext, c: &MoveFloatingIp) -
     Ok(Applied::default())
 }
 
-/// Refuses ingress labels that the swarm cannot honour. Settings that the previous spec (`old`) already had are accepted.
+/// Refuses ingress labels that the swarm cannot honour. Settings that the previous spec (`old`) already had
+/// are accepted.
 pub fn check_labels(
     state: &ClusterState,
     spec: &ServiceSpec,

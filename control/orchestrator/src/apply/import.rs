@@ -1,4 +1,5 @@
-//! Creates a service that is migrated from a running Docker swarm, with its task history. `agent/migrate/src/core/import.rs` builds the command.
+//! Creates a service that is migrated from a running Docker swarm, with its task history.
+//! `agent/migrate/src/core/import.rs` builds the command.
 
 use std::sync::Arc;
 

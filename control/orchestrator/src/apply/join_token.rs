@@ -1,7 +1,8 @@
-//! Stores the join tokens of `skep swarm token`, limits their number, and counts their uses. Returns the error
-//! "the join token has expired or was used up".
+//! Stores the join tokens of `skep swarm token`, limits their number, and counts their uses. Returns the
+//! error "the join token has expired or was used up".
 //!
-//! A use is counted when the joining node is stored. So if a token has one use left, only one node can join with it.
+//! A use is counted when the joining node is stored. So if a token has one use left, only one node can join
+//! with it.
 
 use std::sync::Arc;
 
@@ -38,8 +39,8 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveJoinToken) -
     Ok(Applied::default())
 }
 
-/// Counts one use of the token with this id. Fails if the token has expired or is used up. Call this after all other checks of the
-/// joining node have passed.
+/// Counts one use of the token with this id. Fails if the token has expired or is used up. Call this after
+/// all other checks of the joining node have passed.
 pub fn consume(state: &mut ClusterState, at: ApplyContext, id: &str) -> Result<(), Rejection> {
     if id.is_empty() {
         return Ok(());
@@ -56,8 +57,8 @@ pub fn consume(state: &mut ClusterState, at: ApplyContext, id: &str) -> Result<(
     Ok(())
 }
 
-/// Drops expired and used-up tokens, and returns the remaining tokens. The version of the swarm's record stays the same, so token
-/// changes never conflict with a user's update.
+/// Drops expired and used-up tokens, and returns the remaining tokens. The version of the swarm's record
+/// stays the same, so token changes never conflict with a user's update.
 fn valid_tokens(state: &mut ClusterState, at: ApplyContext) -> Result<&mut Vec<JoinToken>, Rejection> {
     let cluster = state.cluster.as_mut();
     let cluster = cluster.ok_or_else(|| failed_precondition("the swarm is not initialized"))?;

@@ -1,5 +1,5 @@
-//! Creates and removes networks, with their subnets, gateways, IP ranges and VNIs. `ipam.rs` finds free subnets. Returns the
-//! errors "Pool overlaps with other one" and "network ... is in use by".
+//! Creates and removes networks, with their subnets, gateways, IP ranges and VNIs. `ipam.rs` finds free
+//! subnets. Returns the errors "Pool overlaps with other one" and "network ... is in use by".
 //!
 //! A new network is refused unless its subnets and VNI can be allocated immediately.
 
@@ -72,7 +72,8 @@ fn allocate_vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Rej
     Ok(vni)
 }
 
-/// Returns the first VNI listed in the driver option [`VNI_OPTION`]. Swarm uses one VNI per subnet, but Skep uses one per network.
+/// Returns the first VNI listed in the driver option [`VNI_OPTION`]. Swarm uses one VNI per subnet, but Skep
+/// uses one per network.
 ///
 /// # Errors
 /// An entry of the list is not a valid VNI.
@@ -92,12 +93,14 @@ pub fn requested_vni(spec: &NetworkSpec) -> Result<Option<u32>, Rejection> {
     Ok(all.first().copied())
 }
 
-/// Whether the network has IPv6. Unlike in Docker, an IPv6 subnet is enough, because stack files have no other way to enable IPv6.
+/// Whether the network has IPv6. Unlike in Docker, an IPv6 subnet is enough, because stack files have no
+/// other way to enable IPv6.
 pub fn has_ipv6(spec: &NetworkSpec) -> bool {
     spec.ipv6 || spec.subnets().iter().any(IpamConfig::is_ipv6)
 }
 
-/// Checks the requested subnets and gives them gateways. An address family without a requested subnet gets the next free subnet.
+/// Checks the requested subnets and gives them gateways. An address family without a requested subnet gets
+/// the next free subnet.
 fn allocate_subnets(
     state: &ClusterState,
     at: ApplyContext,
@@ -236,8 +239,9 @@ fn validate_aux_addresses(
     Ok(config.reserved.clone())
 }
 
-/// Removes a network. Tasks that are shutting down do not block the removal, because `stack rm` does not wait for them (swarmkit
-/// manager/controlapi/network.go). The gateway does not block the removal either, because it joins networks automatically.
+/// Removes a network. Tasks that are shutting down do not block the removal, because `stack rm` does not wait
+/// for them (swarmkit manager/controlapi/network.go). The gateway does not block the removal either, because
+/// it joins networks automatically.
 pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNetwork) -> ApplyResult {
     let network = state
         .networks

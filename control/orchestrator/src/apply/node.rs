@@ -1,6 +1,6 @@
-//! Stores new nodes and the reports from nodes. Changes a node's role and availability. Applies `--force-new-cluster`. Returns the
-//! errors "attempting to demote the last manager" and "is not down and can't be removed". `control/manager/src/leader/liveness.rs` decides
-//! when a node is down.
+//! Stores new nodes and the reports from nodes. Changes a node's role and availability. Applies
+//! `--force-new-cluster`. Returns the errors "attempting to demote the last manager" and "is not down and
+//! can't be removed". `control/manager/src/leader/liveness.rs` decides when a node is down.
 //!
 //! Node indexes and Raft ids come from monotonic counters.
 
@@ -37,7 +37,8 @@ fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejecti
     )))
 }
 
-/// Adds a node. After a migration from Docker Swarm, a joining host can take over an old node's index, labels and availability.
+/// Adds a node. After a migration from Docker Swarm, a joining host can take over an old node's index, labels
+/// and availability.
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> ApplyResult {
     let former = state.nodes.get(&c.node.id).cloned();
     let may_take =
@@ -68,7 +69,8 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
         (node.index, node.meta.created_at) = (former.index, former.meta.created_at);
         node.spec = NodeSpec {
             role: node.spec.role,
-            // The stricter availability wins, so `docker swarm join --availability` can only restrict the node.
+            // The stricter availability wins, so `docker swarm join --availability` can only restrict the
+            // node.
             availability: former.spec.availability.max(node.spec.availability),
             ..former.spec.clone()
         };
@@ -87,8 +89,9 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
     Ok(applied)
 }
 
-/// Updates a node's spec. A demoted manager keeps its `raft_id` until the leader has removed it from the Raft group. A promoted worker
-/// gets a Raft id immediately. It gets a manager address later, when it runs as a manager.
+/// Updates a node's spec. A demoted manager keeps its `raft_id` until the leader has removed it from the Raft
+/// group. A promoted worker gets a Raft id immediately. It gets a manager address later, when it runs as a
+/// manager.
 pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> ApplyResult {
     let managers: BTreeSet<String> = state
         .nodes
@@ -128,9 +131,9 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> App
     Ok(Applied::default())
 }
 
-/// Makes the named node the only manager. The other managers become workers, and renew their certificates if they come back. An old
-/// state may not list every manager. So the swarm also gets a new generation number, which invalidates the certificates of the
-/// unlisted managers too.
+/// Makes the named node the only manager. The other managers become workers, and renew their certificates if
+/// they come back. An old state may not list every manager. So the swarm also gets a new generation number,
+/// which invalidates the certificates of the unlisted managers too.
 pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNewCluster) -> ApplyResult {
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));
@@ -160,7 +163,8 @@ pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNe
         at.touch(&mut node.meta);
     }
     if let Some(cluster) = &mut state.cluster {
-        // The new generation is based on the current time, so it also exceeds the generation of any newer state that was lost.
+        // The new generation is based on the current time, so it also exceeds the generation of any newer
+        // state that was lost.
         let second = u64::try_from(at.now / 1_000_000_000).unwrap_or(0);
         let cluster = Arc::make_mut(cluster);
         cluster.generation = second.max(cluster.generation.max(c.after_generation) + 1);
@@ -232,7 +236,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
         super::feature_level::track_next_level(state, at);
     }
     if is_back {
-        // A returning node stops all containers that are no longer assigned to it, so their addresses will soon be free.
+        // A returning node stops all containers that are no longer assigned to it, so their addresses will
+        // soon be free.
         state.quarantined.shorten(&c.id, at.now + QUARANTINE_PERIOD);
     }
     if c.is_leaving && had_session {
@@ -241,7 +246,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     Ok(Applied::default())
 }
 
-/// Removes the node and its attachments, and marks its tasks as orphaned (swarmkit manager/controlapi/node.go `orphanNodeTasks`).
+/// Removes the node and its attachments, and marks its tasks as orphaned (swarmkit manager/controlapi/node.go
+/// `orphanNodeTasks`).
 pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> ApplyResult {
     let node = state.nodes.get(&c.id).ok_or_else(|| not_found("node", &c.id))?;
     // A node without a manager address is not a Raft member: it has left the swarm or never finished joining.

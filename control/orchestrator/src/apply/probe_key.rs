@@ -1,4 +1,5 @@
-//! After a node leaves or is removed, replaces the key that signs liveness probes. `network/probe_key.rs` decides when each step is due.
+//! After a node leaves or is removed, replaces the key that signs liveness probes. `network/probe_key.rs`
+//! decides when each step is due.
 
 use std::sync::Arc;
 
@@ -8,7 +9,8 @@ use super::context::{ApplyContext, ApplyResult};
 use crate::errors::failed_precondition;
 use crate::state::ClusterState;
 
-/// Records that a departed node knows the probe keys. The leader generates the new key, because `apply` cannot use random numbers.
+/// Records that a departed node knows the probe keys. The leader generates the new key, because `apply`
+/// cannot use random numbers.
 pub fn mark_exposed(state: &mut ClusterState) {
     if let Some(cluster) = &mut state.cluster {
         Arc::make_mut(cluster).is_probe_key_exposed = true;
@@ -33,7 +35,8 @@ pub fn rotate(state: &mut ClusterState, at: ApplyContext, c: &RotateProbeKey) ->
     cluster.probe_key_rotation = match change {
         // No node signs with the old key any more.
         Some(_) if is_taken_over => None,
-        // No node signs with the new key yet. A node that has left in the meantime may know the new key, so that key is replaced too.
+        // No node signs with the new key yet. A node that has left in the meantime may know the new key, so
+        // that key is replaced too.
         _ if cluster.is_probe_key_exposed => {
             cluster.is_probe_key_exposed = false;
             Some(ProbeKeyRotation {

@@ -1,5 +1,6 @@
-//! Creates, changes and removes secrets and configs. Returns the errors "only updates to Labels are allowed" and
-//! "is in use by the following services". `control/orchestrator/src/secret_config.rs` limits their names and sizes.
+//! Creates, changes and removes secrets and configs. Returns the errors "only updates to Labels are allowed"
+//! and "is in use by the following services". `control/orchestrator/src/secret_config.rs` limits their names
+//! and sizes.
 //!
 //! In Swarm: swarmkit manager/controlapi/secret.go, config.go.
 
@@ -29,7 +30,8 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreatePayload) -> 
     Ok(Applied::default())
 }
 
-/// Updates the labels. Unchanged data is accepted, because every `docker stack deploy` resends all secrets and configs in full.
+/// Updates the labels. Unchanged data is accepted, because every `docker stack deploy` resends all secrets
+/// and configs in full.
 pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdatePayload) -> ApplyResult {
     let kind = c.kind();
     let found = state.payloads_mut(kind).get_mut(&c.id);
@@ -46,7 +48,8 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdatePayload) -> 
     Ok(Applied::default())
 }
 
-/// Removes a secret or config unless a service uses it. Ignores tasks of removed services, so that `docker stack rm` succeeds at once.
+/// Removes a secret or config unless a service uses it. Ignores tasks of removed services, so that
+/// `docker stack rm` succeeds at once.
 pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> ApplyResult {
     let kind = c.kind();
     let payload = state.payloads(kind).get(&c.id);

@@ -1,5 +1,6 @@
-//! Creates, updates, rolls back and removes services, and allocates their published ports and virtual IPs. Returns the errors
-//! "port ... is already in use by service", "service mode change is not allowed" and "renaming services is not supported".
+//! Creates, updates, rolls back and removes services, and allocates their published ports and virtual IPs.
+//! Returns the errors "port ... is already in use by service", "service mode change is not allowed" and
+//! "renaming services is not supported".
 //!
 //! A new service is refused unless its ports and addresses can be allocated immediately.
 
@@ -19,7 +20,8 @@ use crate::network::ports::check_port_limit;
 use crate::secret_config::check_references;
 use crate::state::*;
 
-/// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if the node has room for it.
+/// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if the
+/// node has room for it.
 const ROWS_LOG2: u32 = 12;
 /// Selects 64-bit rendezvous hashing of the task id.
 const ROWS_ALGORITHM: u32 = 1;
@@ -74,7 +76,8 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
     Ok(Applied::default())
 }
 
-/// Updates or rolls back a service. The checks run in the same order as in swarmkit (manager/controlapi/service.go UpdateService).
+/// Updates or rolls back a service. The checks run in the same order as in swarmkit
+/// (manager/controlapi/service.go UpdateService).
 pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateService) -> ApplyResult {
     let old = state
         .services
@@ -123,7 +126,8 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateService) -> 
     Ok(Applied::default())
 }
 
-/// Checks a new spec, and returns a copy of the service with that spec. Allocates the ports and virtual IPs that the spec needs.
+/// Checks a new spec, and returns a copy of the service with that spec. Allocates the ports and virtual IPs
+/// that the spec needs.
 fn with_spec(
     state: &ClusterState,
     at: ApplyContext,
@@ -154,15 +158,17 @@ fn quarantine_vips(state: &mut ClusterState, at: ApplyContext, old: &Service, ne
     }
 }
 
-/// Rolls the service back to its previous spec. The result has the update status of `next`. The failed spec is dropped, so nobody can
-/// roll back to it. If the rollback is impossible, for example because a network was removed, the update is paused.
+/// Rolls the service back to its previous spec. The result has the update status of `next`. The failed spec
+/// is dropped, so nobody can roll back to it. If the rollback is impossible, for example because a network
+/// was removed, the update is paused.
 pub(super) fn roll_back(state: &mut ClusterState, at: ApplyContext, old: &Service, next: Service) -> Service {
     let spec = old.previous_spec.clone();
     let spec = spec.ok_or_else(|| failed_precondition("no previous spec is available"));
     match spec.and_then(|spec| with_spec(state, at, &next, spec)) {
         Ok(mut service) => {
             service.previous_spec = None;
-            // A client that read the service before the rollback must read it again, so that it cannot save the failed spec.
+            // A client that read the service before the rollback must read it again, so that it cannot save
+            // the failed spec.
             service.user_version = at.index;
             service.update_progress = None;
             quarantine_vips(state, at, old, &service);
@@ -182,7 +188,8 @@ pub(super) fn roll_back(state: &mut ClusterState, at: ApplyContext, old: &Servic
     }
 }
 
-/// Removes the service and marks its tasks for removal. The planner deletes each task after the task has ended.
+/// Removes the service and marks its tasks for removal. The planner deletes each task after the task has
+/// ended.
 pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveService) -> ApplyResult {
     let service = state
         .services
@@ -201,7 +208,8 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveService) -> 
     Ok(Applied::default())
 }
 
-/// Saves the spec of a removed gateway. The spec holds its settings, middlewares and allow list. A gateway that is enabled again without them would expose routes.
+/// Saves the spec of a removed gateway. The spec holds its settings, middlewares and allow list. A gateway
+/// that is enabled again without them would expose routes.
 fn save_gateway(state: &mut ClusterState, spec: Option<&ServiceSpec>) {
     if let Some(cluster) = &mut state.cluster {
         Arc::make_mut(cluster).saved_gateway = spec.cloned().map(Box::new);
@@ -231,9 +239,10 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Reject
     Ok(())
 }
 
-/// Refuses ports that another service publishes. Two services may share a mesh port if their floating IPs differ. Services
-/// without a floating IP count as having the same address. Services may always share a host-mode port, because their tasks can
-/// run on different nodes (swarmkit manager/controlapi/service.go `checkPortConflicts`).
+/// Refuses ports that another service publishes. Two services may share a mesh port if their floating IPs
+/// differ. Services without a floating IP count as having the same address. Services may always share a
+/// host-mode port, because their tasks can run on different nodes (swarmkit manager/controlapi/service.go
+/// `checkPortConflicts`).
 fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) -> Result<(), Rejection> {
     let requested: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     let requested = requested.iter().filter(|p| p.published_port != 0);
@@ -266,7 +275,8 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) 
     Ok(())
 }
 
-/// Returns the spec's ports. A mesh port without a published number keeps its earlier number or gets a free dynamic port.
+/// Returns the spec's ports. A mesh port without a published number keeps its earlier number or gets a free
+/// dynamic port.
 fn allocate_ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Rejection> {
     let requested: &[PortConfig] = service.spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     if requested.iter().all(|p| p.published_port != 0) {
@@ -301,7 +311,8 @@ fn allocate_ports(state: &ClusterState, service: &Service) -> Result<Vec<PortCon
     Ok(ports)
 }
 
-/// Returns one virtual IP per address family and network, if the service is in VIP mode. The service keeps its existing virtual IPs.
+/// Returns one virtual IP per address family and network, if the service is in VIP mode. The service keeps
+/// its existing virtual IPs.
 fn allocate_vips(
     state: &ClusterState,
     at: ApplyContext,
@@ -328,7 +339,8 @@ fn allocate_vips(
         }
         let book = book.get_or_insert_with(|| AddressAllocator::new(state, at.now));
         let network = state.networks.get(id);
-        // Skep does not use the virtual IP on the ingress network. The address exists only because some tools expect it.
+        // Skep does not use the virtual IP on the ingress network. The address exists only because some tools
+        // expect it.
         let addresses = network.and_then(|n| match n.spec.ingress {
             true => Some(vec![book.allocate_one(n, Family::V4)?]),
             false => book.allocate(n),

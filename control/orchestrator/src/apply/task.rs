@@ -1,5 +1,5 @@
-//! Stores new tasks with their addresses and nodes. Also stores the status that nodes report. `plan/` makes the decisions, and
-//! `task_teardown.rs` ends tasks.
+//! Stores new tasks with their addresses and nodes. Also stores the status that nodes report. `plan/` makes
+//! the decisions, and `task_teardown.rs` ends tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,8 @@ struct PlanContext {
 
 /// The occupancy and data locations of one service's slots.
 struct Slots {
-    /// The number of wanted tasks, keyed by (slot, node id). The node id is set only for tasks without a slot.
+    /// The number of wanted tasks, keyed by (slot, node id). The node id is set only for tasks without a
+    /// slot.
     live: BTreeMap<(u64, String), usize>,
     /// The id of the node that holds a slot's local volumes.
     data_nodes: BTreeMap<u64, String>,
@@ -43,7 +44,8 @@ struct Slots {
     annotations: Option<Shared<Annotations>>,
 }
 
-/// For each slot of the service, finds the node that holds the slot's local volumes. This is the node where the slot's newest task ran.
+/// For each slot of the service, finds the node that holds the slot's local volumes. This is the node where
+/// the slot's newest task ran.
 fn data_nodes_by_slot(state: &ClusterState, service_id: &str) -> BTreeMap<u64, String> {
     let mut newest: BTreeMap<u64, &Task> = BTreeMap::new();
     for task in state
@@ -97,7 +99,8 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanTasks) -> ApplyR
             TaskAction::UpdateStatus(step) => set_update_status(state, at, step),
             TaskAction::Orphan(id) => task_teardown::orphan_unreachable(state, at, id),
             TaskAction::Evict(id) => task_teardown::evict(state, at, id),
-            // `cron::run_json` refuses a second decision about the same run. The first decision stays, so the error is ignored.
+            // `cron::run_json` refuses a second decision about the same run. The first decision stays, so the
+            // error is ignored.
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Move(step) => {
                 volume_moves::advance(state, at, step);
@@ -142,7 +145,8 @@ impl PlanContext {
         })
     }
 
-    /// Counts a new task in its slot, or returns false if the slot is full. A slot holds two tasks only if `step.beside` is set.
+    /// Counts a new task in its slot, or returns false if the slot is full. A slot holds two tasks only if
+    /// `step.beside` is set.
     fn try_reserve_slot(&mut self, step: &CreateTask) -> bool {
         let wanted = self
             .slots(&step.service_id)
@@ -169,7 +173,8 @@ fn slot_key(task: &Task) -> (u64, String) {
     (task.slot, node_id.to_string())
 }
 
-/// Creates a task unless its slot is full. So a slot never has two wanted tasks, except while a new task starts beside the old task.
+/// Creates a task unless its slot is full. So a slot never has two wanted tasks, except while a new task
+/// starts beside the old task.
 fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context: &mut PlanContext) {
     let Some(service) = state.services.get(&step.service_id).cloned() else {
         return;
@@ -261,8 +266,8 @@ fn new_status(at: ApplyContext, state: TaskState, message: &str) -> TaskStatus {
     }
 }
 
-/// Gives the task an address on each of its networks. If any network is full, the task gets an error and no addresses. On node-local
-/// networks, the node's Engine allocates the address.
+/// Gives the task an address on each of its networks. If any network is full, the task gets an error and no
+/// addresses. On node-local networks, the node's Engine allocates the address.
 fn allocate(state: &mut ClusterState, at: ApplyContext, id: &str, book: &mut AddressAllocator) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.status.state != TaskState::New as i32 || !is_wanted(task) {
@@ -296,7 +301,8 @@ fn allocate(state: &mut ClusterState, at: ApplyContext, id: &str, book: &mut Add
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Connects a gateway task to the networks in `step.joined`, and disconnects it from `step.left`. Skips networks that are full.
+/// Connects a gateway task to the networks in `step.joined`, and disconnects it from `step.left`. Skips
+/// networks that are full.
 fn connect(state: &mut ClusterState, at: ApplyContext, step: &ConnectTask, book: &mut AddressAllocator) {
     let task = state.tasks.get(&step.id);
     let Some(task) = task.filter(|t| is_gateway_task(t) && holds_addresses(t)) else {
@@ -412,8 +418,8 @@ fn set_update_status(state: &mut ClusterState, at: ApplyContext, step: &SetUpdat
     }
 }
 
-/// Stores what a node reports about its tasks. A task's observed state only moves forward, so lost, repeated or reordered reports do
-/// no harm. If two reports have the same state, the later report wins.
+/// Stores what a node reports about its tasks. A task's observed state only moves forward, so lost, repeated
+/// or reordered reports do no harm. If two reports have the same state, the later report wins.
 pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> ApplyResult {
     for report in &c.reports {
         let Some(task) = state.tasks.get(&report.task_id) else {
@@ -447,7 +453,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
             task.is_data_elsewhere = is_data_elsewhere && local::may_be_elsewhere(state, &task);
             bind::on_running(state, at, &task);
         }
-        // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became unhealthy.
+        // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became
+        // unhealthy.
         let has_failed = has_ended(&task) || task.status.unhealthy;
         if has_failed && is_wanted(&task) && task.failed_at == 0 {
             task.failed_at = at.now;

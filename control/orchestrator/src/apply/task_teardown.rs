@@ -1,5 +1,5 @@
-//! Marks tasks as unwanted, evicted or orphaned, deletes tasks, and frees their addresses for later reuse. Returns the error "assigned
-//! node no longer meets constraints".
+//! Marks tasks as unwanted, evicted or orphaned, deletes tasks, and frees their addresses for later reuse.
+//! Returns the error "assigned node no longer meets constraints".
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use skep_model::*;
 use super::context::ApplyContext;
 use crate::state::*;
 
-/// Raises the task's desired state. If this stops a running task, also withdraws the task from DNS and load balancing.
+/// Raises the task's desired state. If this stops a running task, also withdraws the task from DNS and load
+/// balancing.
 pub fn raise_desired_state(state: &mut ClusterState, at: ApplyContext, id: &str, desired: TaskState) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.desired_state >= desired as i32 {
@@ -31,7 +32,9 @@ pub fn raise_desired_state(state: &mut ClusterState, at: ApplyContext, id: &str,
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. Such a node may keep running the container until it reaches a manager again, so the task's addresses get a long quarantine.
+/// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. Such a node
+/// may keep running the container until it reaches a manager again, so the task's addresses get a long
+/// quarantine.
 pub fn delete(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let Some(task) = state.tasks.get(id).cloned() else {
         return;
@@ -62,8 +65,9 @@ pub fn orphan_unreachable(state: &mut ClusterState, at: ApplyContext, id: &str) 
     }
 }
 
-/// Evicts a task, like Swarm's constraint enforcer (swarmkit manager/orchestrator/constraintenforcer). This withdraws the task from
-/// DNS and load balancing. The node stops the task after the orchestrator has marked the task as unwanted.
+/// Evicts a task, like Swarm's constraint enforcer (swarmkit manager/orchestrator/constraintenforcer). This
+/// withdraws the task from DNS and load balancing. The node stops the task after the orchestrator has marked
+/// the task as unwanted.
 pub fn evict(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let Some(mut task) = state.tasks.edit(id) else {
         return;
@@ -96,7 +100,8 @@ pub fn mark_stopped(state: &mut ClusterState, at: ApplyContext, id: &str) {
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Marks a task as orphaned: no node will report on the task any more. The task's addresses are not reused before `until`.
+/// Marks a task as orphaned: no node will report on the task any more. The task's addresses are not reused
+/// before `until`.
 pub fn mark_orphaned(state: &mut ClusterState, at: ApplyContext, id: &str, text: &str, until: Timestamp) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.status.state >= TaskState::Orphaned as i32 {

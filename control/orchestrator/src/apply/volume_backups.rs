@@ -1,4 +1,5 @@
-//! Stores the backup repository, the jobs on volumes, and each volume's last backup. `volume/backups.rs` has the rules.
+//! Stores the backup repository, the jobs on volumes, and each volume's last backup. `volume/backups.rs` has
+//! the rules.
 
 use std::sync::Arc;
 
@@ -146,7 +147,8 @@ pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelVolumeJob) -
     Ok(Applied::default())
 }
 
-/// Fails all open jobs. A manager that was restored from old data must not repeat a volume restore that finished long ago.
+/// Fails all open jobs. A manager that was restored from old data must not repeat a volume restore that
+/// finished long ago.
 pub fn abandon(state: &mut ClusterState, at: ApplyContext) {
     fail_all(state, at, VolumeJobPhase::Swapping, "the swarm was restored");
 }
@@ -167,7 +169,8 @@ fn fail(state: &mut ClusterState, at: ApplyContext, id: &str, reason: &str) {
     advance(state, at, id, VolumeJobPhase::Failed, status);
 }
 
-/// Stores a node's report on a job. Reports may be duplicated or late, so a report of an earlier phase is ignored.
+/// Stores a node's report on a job. Reports may be duplicated or late, so a report of an earlier phase is
+/// ignored.
 pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumeJob) -> ApplyResult {
     let is_valid = |job: &Arc<VolumeJob>| {
         let may_swap = job.kind() == VolumeJobKind::Restore;

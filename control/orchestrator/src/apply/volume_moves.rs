@@ -1,4 +1,6 @@
-//! Stores volume moves, their phases and the nodes' reports. `plan/volume_moves.rs` makes the decisions. This module checks again that no writer is left before the final pass, and that the transfer is complete before the move is committed.
+//! Stores volume moves, their phases and the nodes' reports. `plan/volume_moves.rs` makes the decisions. This
+//! module checks again that no writer is left before the final pass, and that the transfer is complete before
+//! the move is committed.
 
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
 //! Stores volume records. `volume_data/records.rs` has the rules.
 //!
-//! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `operator.rs` applies operator commands. All of them change records through `generation.rs`.
+//! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `operator.rs` applies operator
+//! commands. All of them change records through `generation.rs`.
 
 pub mod generation;
 pub mod operator;

@@ -1,4 +1,6 @@
-//! Stores volume replications, leases, and the nodes' reports. `volume/replication.rs` has the rules. This module checks again that no lease gets a new epoch during its failover, and that no automatic failover starts before the lease is revoked.
+//! Stores volume replications, leases, and the nodes' reports. `volume/replication.rs` has the rules. This
+//! module checks again that no lease gets a new epoch during its failover, and that no automatic failover
+//! starts before the lease is revoked.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -152,7 +154,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportReplication)
         // The standby node has not checked its data yet.
         replication.standby.error.clone_from(&c.status.error);
     } else if replication.to == c.node_id {
-        // A standby with a future timestamp would never count as stale, and would displace all other standbys.
+        // A standby with a future timestamp would never count as stale, and would displace all other
+        // standbys.
         let newest = c.status.at.clamp(0, at.now.max(0));
         if replication.is_complete() && newest > replication.standby.at {
             replication.actual_interval = newest - replication.standby.at;
@@ -193,7 +196,8 @@ fn update_recovery_points(replication: &mut VolumeReplication) {
 /// Stores a report from the lease's node or from a witness. A report for another epoch is ignored.
 pub fn report_lease(state: &mut ClusterState, at: ApplyContext, c: &ReportLease) -> ApplyResult {
     if c.is_expiring {
-        // Without the lease, no standby takes over, and the node thaws its tasks. The leader then offers a new lease.
+        // Without the lease, no standby takes over, and the node thaws its tasks. The leader then offers a
+        // new lease.
         let may_end = |lease: &Arc<VolumeLease>| {
             let is_free = !lease.is_lost
                 && failover::in_progress(state, &lease.node_id, &lease.terms.volumes).is_none();
@@ -219,7 +223,8 @@ pub fn report_lease(state: &mut ClusterState, at: ApplyContext, c: &ReportLease)
     Ok(Applied::default())
 }
 
-/// Removes all leases that are not lost. A manager that was restored from old data may have stale epochs and votes. The leader then creates new leases.
+/// Removes all leases that are not lost. A manager that was restored from old data may have stale epochs and
+/// votes. The leader then creates new leases.
 pub fn abandon(state: &mut ClusterState) {
     state.volume_leases.retain(|_, lease| lease.is_lost);
 }

@@ -1,6 +1,9 @@
-//! Caches the assignments of all nodes, and rebuilds only those whose objects have changed. Each assignment is encoded once for all its nodes. So the cost of a change depends only on the changed objects and on the nodes that receive them.
+//! Caches the assignments of all nodes, and rebuilds only those whose objects have changed. Each assignment
+//! is encoded once for all its nodes. So the cost of a change depends only on the changed objects and on the
+//! nodes that receive them.
 //!
-//! `invalidation.rs` says which objects an assignment depends on. `tests/catalog.rs` compares the catalog with `assign`.
+//! `invalidation.rs` says which objects an assignment depends on. `tests/catalog.rs` compares the catalog
+//! with `assign`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +30,8 @@ pub struct Catalog {
     withdrawn: BTreeMap<String, u64>,
     swarm: SwarmAssignment,
     peers: Peers,
-    /// The peers in the first state that the catalog saw. The previous leader has probably sent these to the nodes.
+    /// The peers in the first state that the catalog saw. The previous leader has probably sent these to the
+    /// nodes.
     initial_peers: Option<Peers>,
     published: Records<EncodedAssignment>,
     common: Arc<Assignments>,
@@ -81,7 +85,8 @@ fn replace(shared: &mut Arc<Assignments>, items: Assignments) -> bool {
     differs
 }
 
-/// Whether two versions of a task make their node need the same networks, secrets and configs. Most changes only change the status.
+/// Whether two versions of a task make their node need the same networks, secrets and configs. Most changes
+/// only change the status.
 fn has_same_dependencies(old: &Task, new: &Task) -> bool {
     (&old.node_id, is_live(old), &old.networks) == (&new.node_id, is_live(new), &new.networks)
         && old.spec == new.spec
@@ -163,7 +168,8 @@ impl Catalog {
         }
     }
 
-    /// The view of [`Assignments::kept_peers`] for a node that sends this digest. `None` if the catalog does not know these peers.
+    /// The view of [`Assignments::kept_peers`] for a node that sends this digest. `None` if the catalog does
+    /// not know these peers.
     pub fn cached_peers(&self, digest: &[u8]) -> Option<View> {
         let mut candidates = [&self.peers].into_iter().chain(&self.initial_peers);
         Some(View {
@@ -325,7 +331,8 @@ impl Catalog {
         };
     }
 
-    /// Replaces the endpoints of a task or attachment by `items`. `networks` holds its old and its new networks.
+    /// Replaces the endpoints of a task or attachment by `items`. `networks` holds its old and its new
+    /// networks.
     fn put_endpoints<'a>(
         &mut self,
         id: &str,
@@ -336,7 +343,8 @@ impl Catalog {
         for network_id in BTreeSet::from_iter(networks.map(|on| &on.network_id)) {
             let item = items.iter().rfind(|item| item.network_id == *network_id);
             let item = item.cloned().map(EncodedAssignment::new);
-            // Avoid a needless write: it would clone the network's assignments, and each of its nodes would then have to compare them.
+            // Avoid a needless write: it would clone the network's assignments, and each of its nodes would
+            // then have to compare them.
             let current = self
                 .networks
                 .get(network_id)
@@ -350,7 +358,8 @@ impl Catalog {
         }
     }
 
-    /// Adds a task to the network counts of its node (`delta` is 1), or removes it (-1). If the task needs more than networks, [`Catalog::update_host`] does the work instead.
+    /// Adds a task to the network counts of its node (`delta` is 1), or removes it (-1). If the task needs
+    /// more than networks, [`Catalog::update_host`] does the work instead.
     fn count_task(&mut self, task: &Task, delta: isize, touched: &mut DirtySet) {
         let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
             return;
@@ -374,7 +383,8 @@ impl Catalog {
         }
     }
 
-    /// Recomputes the state that depends on all tasks and attachments of a node. Adds the networks whose WireGuard partners change to `networks`.
+    /// Recomputes the state that depends on all tasks and attachments of a node. Adds the networks whose
+    /// WireGuard partners change to `networks`.
     fn update_host(&mut self, new: &ClusterState, id: &str, networks: &mut BTreeSet<String>) {
         let exists = new.nodes.contains_key(id);
         let mut host = self.hosts.remove(id).unwrap_or_default();
@@ -401,7 +411,8 @@ impl Catalog {
     }
 }
 
-/// Records whether a node hosts the network `id`. Adds the network to `touched` if its nodes need other WireGuard keys now.
+/// Records whether a node hosts the network `id`. Adds the network to `touched` if its nodes need other
+/// WireGuard keys now.
 fn set_host(
     networks: &mut Records<NetworkAssignments>,
     id: &str,

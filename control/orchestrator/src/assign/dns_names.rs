@@ -1,4 +1,5 @@
-//! Lists the DNS names of one task: its container's name, short id and host name. `agent/network/src/core/dns_records.rs` adds the service's names.
+//! Lists the DNS names of one task: its container's name, short id and host name.
+//! `agent/network/src/core/dns_records.rs` adds the service's names.
 
 use skep_model::Task;
 
@@ -21,7 +22,8 @@ pub fn task_dns_names(state: &ClusterState, task: &Task) -> Vec<String> {
     names
 }
 
-/// The task's `hostname:`, expanded with the same values as on its node. If the template fails, the node rejects the task and says why.
+/// The task's `hostname:`, expanded with the same values as on its node. If the template fails, the node
+/// rejects the task and says why.
 fn hostname(state: &ClusterState, task: &Task) -> Option<String> {
     let template = &task.spec.container.hostname;
     if template.is_empty() {

@@ -1,4 +1,5 @@
-//! The assignments that describe every node to every other node. Their total size is quadratic in the number of nodes, so a new leader does not resend them to a node that presents their digest.
+//! The assignments that describe every node to every other node. Their total size is quadratic in the number
+//! of nodes, so a new leader does not resend them to a node that presents their digest.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -46,7 +47,8 @@ impl Peers {
         true
     }
 
-    /// See [`Assignments::peers_digest`]. The digest excludes WireGuard keys, because each node receives different keys.
+    /// See [`Assignments::peers_digest`]. The digest excludes WireGuard keys, because each node receives
+    /// different keys.
     pub(super) fn digest(&self) -> [u8; 16] {
         self.sum.to_le_bytes()
     }

@@ -1,4 +1,5 @@
-//! A snapshot of one node's assignments. A view shares nearly all its data with the catalog and with the views of other nodes. Comparing two views skips the data that they share.
+//! A snapshot of one node's assignments. A view shares nearly all its data with the catalog and with the
+//! views of other nodes. Comparing two views skips the data that they share.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,7 +56,8 @@ pub struct View {
 }
 
 impl View {
-    /// The changes that turn this view into `new`, which must be a later view of the same node. The result is only for sending, because most of its assignments are already encoded.
+    /// The changes that turn this view into `new`, which must be a later view of the same node. The result is
+    /// only for sending, because most of its assignments are already encoded.
     pub fn changes_to(&self, new: &View) -> AssignmentChanges {
         let mut changes = AssignmentChanges::default();
         changes.put.swarm = new.swarm.clone().filter(|_| new.swarm != self.swarm);
@@ -115,7 +117,8 @@ impl View {
         self.swarm.as_ref().is_some_and(|swarm| swarm.mesh_encrypted)
     }
 
-    /// Returns a function that selects the form of a peer that this view's node receives: with or without keys.
+    /// Returns a function that selects the form of a peer that this view's node receives: with or without
+    /// keys.
     fn peer_selector<'a>(&'a self) -> impl Fn(&str, &'a Peer) -> &'a EncodedAssignment {
         let partners: Vec<_> = self
             .networks

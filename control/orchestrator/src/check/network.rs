@@ -1,5 +1,5 @@
-//! Refuses invalid options of `docker network create`: an MTU that is too small, a subnet of the wrong size, or an ingress network
-//! that is `--attachable`. `apply/network.rs` checks for conflicts with other networks.
+//! Refuses invalid options of `docker network create`: an MTU that is too small, a subnet of the wrong size,
+//! or an ingress network that is `--attachable`. `apply/network.rs` checks for conflicts with other networks.
 //!
 //! Without these checks, a mistake would show only later, when every task on every node fails.
 

@@ -1,4 +1,5 @@
-//! Tests when schedules are due. Compares the results with a minute-by-minute search, and checks the days when clocks change.
+//! Tests when schedules are due. Compares the results with a minute-by-minute search, and checks the days
+//! when clocks change.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +64,8 @@ proptest! {
         zone in prop::sample::select(vec!["UTC", "Asia/Kolkata", "America/New_York"]),
         start in 0i64..3000,
     ) {
-        // All tested days are between April and June, so the clocks in New York do not change during the test.
+        // All tested days are between April and June, so the clocks in New York do not change during the
+        // test.
         let start = at("2027-04-01T00:00:00Z") + start * 40 * MINUTE;
         let schedule = Schedule::parse(&format!("{minute} {hour} {day} * {weekday}"), zone);
         let zone: TimeZone = find_zone(zone).unwrap();

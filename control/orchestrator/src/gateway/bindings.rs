@@ -1,6 +1,9 @@
 //! Binds the names in route labels to the stack in which they have resolved.
 //!
-//! A host name, middleware or load balancer is looked up in its own stack first, and then in other stacks. Without a binding, removing a stack's `auth` service would hand its authentication to any other stack's `auth`. With a binding, the route fails closed. A name that never resolved in its own stack is not bound, so stacks can share a service on purpose. Services without a stack count as one stack.
+//! A host name, middleware or load balancer is looked up in its own stack first, and then in other stacks.
+//! Without a binding, removing a stack's `auth` service would hand its authentication to any other stack's
+//! `auth`. With a binding, the route fails closed. A name that never resolved in its own stack is not bound,
+//! so stacks can share a service on purpose. Services without a stack count as one stack.
 
 use std::collections::BTreeSet;
 
@@ -64,7 +67,8 @@ pub fn referenced_keys(spec: &ServiceSpec) -> BTreeSet<String> {
         .collect()
 }
 
-/// Computes the service's bound names. The bindings of the previous spec are kept for a rollback. A new service inherits the bindings of its stack.
+/// Computes the service's bound names. The bindings of the previous spec are kept for a rollback. A new
+/// service inherits the bindings of its stack.
 fn bindings(state: &ClusterState, service: &Service) -> Vec<RouteName> {
     if is_gateway(&service.spec) {
         return Vec::new();

@@ -1,4 +1,5 @@
-//! Builds routes to services on the network `host`. Their tasks have no address of their own, so the gateway uses the node's address.
+//! Builds routes to services on the network `host`. Their tasks have no address of their own, so the gateway
+//! uses the node's address.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ fn is_host(state: &ClusterState, network_id: &str) -> bool {
         || network.is_some_and(|network| network.spec.driver == HOST_NETWORK)
 }
 
-/// The address of a task on the network `host`. `None` if the task predates the service's move to `host`, or its node has no address.
+/// The address of a task on the network `host`. `None` if the task predates the service's move to `host`, or
+/// its node has no address.
 pub fn host_task(state: &ClusterState, task: &Task) -> Option<HostTask> {
     task.networks
         .iter()
@@ -35,7 +37,8 @@ pub fn host_task(state: &ClusterState, task: &Task) -> Option<HostTask> {
     })
 }
 
-/// The TCP ports that the routing mesh publishes on the nodes' own addresses. Each port maps to the name of its service.
+/// The TCP ports that the routing mesh publishes on the nodes' own addresses. Each port maps to the name of
+/// its service.
 pub fn mesh_ports(state: &ClusterState) -> BTreeMap<u32, &str> {
     let mut taken = BTreeMap::new();
     for service in state
@@ -51,7 +54,8 @@ pub fn mesh_ports(state: &ClusterState) -> BTreeMap<u32, &str> {
     taken
 }
 
-/// Returns an error text if the routing mesh already uses the service's port. Requests to that port would reach the wrong service.
+/// Returns an error text if the routing mesh already uses the service's port. Requests to that port would
+/// reach the wrong service.
 pub fn port_conflict(spec: &ServiceSpec, mesh_ports: &BTreeMap<u32, &str>) -> Option<String> {
     let ports = spec.labels.iter().filter(|(key, _)| {
         let key = key.to_ascii_lowercase();

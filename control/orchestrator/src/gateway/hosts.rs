@@ -1,10 +1,11 @@
-//! Resolves host names in labels, such as `auth` in `forwardauth.address=http://auth:9091`. A name is looked up on the networks of the
-//! service that has the label. The gateway's own resolver cannot do this, because it knows only names outside of the swarm.
+//! Resolves host names in labels, such as `auth` in `forwardauth.address=http://auth:9091`. A name is looked
+//! up on the networks of the service that has the label. The gateway's own resolver cannot do this, because
+//! it knows only names outside of the swarm.
 //!
-//! As in the swarm's DNS, a name can refer to a service, an alias or a container. The forms `tasks.NAME` and `NAME.NETWORK` also work.
-//! The lookup tries the service's own stack first, then full service names, then aliases in other stacks. A name with a dot never
-//! matches an alias in another stack, because the name may refer to a host outside of the swarm. A name that `bindings.rs` has
-//! bound never leaves its stack.
+//! As in the swarm's DNS, a name can refer to a service, an alias or a container. The forms `tasks.NAME` and
+//! `NAME.NETWORK` also work. The lookup tries the service's own stack first, then full service names, then
+//! aliases in other stacks. A name with a dot never matches an alias in another stack, because the name may
+//! refer to a host outside of the swarm. A name that `bindings.rs` has bound never leaves its stack.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,8 @@ pub fn stack_of(spec: &ServiceSpec) -> &str {
     spec.labels.get(STACK_LABEL).map_or("", String::as_str)
 }
 
-/// The service's `hostname:`, which counts as an alias on all its networks. `None` if it is unset or a template.
+/// The service's `hostname:`, which counts as an alias on all its networks. `None` if it is unset or a
+/// template.
 pub(super) fn hostname_of(spec: &ServiceSpec) -> Option<&String> {
     let hostname = &spec.task.container.hostname;
     (!hostname.is_empty() && !hostname.contains("{{")).then_some(hostname)
@@ -36,14 +38,15 @@ pub struct HostIndex<'a> {
     state: &'a ClusterState,
     /// The ids of the networks that the gateway has joined or will join for a route.
     joined: BTreeSet<&'a str>,
-    /// Maps a lower-case name, and then a network id, to the services and containers with that name. Built when first needed.
+    /// Maps a lower-case name, and then a network id, to the services and containers with that name. Built
+    /// when first needed.
     names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
     /// All services, keyed by their lower-case name. Built when first needed.
     services: OnceCell<BTreeMap<String, &'a Service>>,
 }
 
-/// The services and containers that share a name on one network, keyed by stack name. The key is empty for plain containers and for
-/// services without a stack.
+/// The services and containers that share a name on one network, keyed by stack name. The key is empty for
+/// plain containers and for services without a stack.
 type ByStack<'a> = BTreeMap<&'a str, Vec<NameOwner<'a>>>;
 
 /// A service or plain container that a host name can refer to.
@@ -84,7 +87,8 @@ impl<'a> HostIndex<'a> {
         hosts.collect()
     }
 
-    /// Resolves host names in the gateway's own labels. The gateway is in no stack, so aliases are looked up on all joined networks.
+    /// Resolves host names in the gateway's own labels. The gateway is in no stack, so aliases are looked up
+    /// on all joined networks.
     pub fn resolve_for_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostResolution> {
         let hosts = hosts_in_labels(&spec.labels).filter_map(|name| {
             let host = self
@@ -96,11 +100,14 @@ impl<'a> HostIndex<'a> {
         hosts.collect()
     }
 
-    /// Finds a service by its full name, ignoring aliases. `own` and `stack` are the networks and stack of the labelled service.
+    /// Finds a service by its full name, ignoring aliases. `own` and `stack` are the networks and stack of
+    /// the labelled service.
     ///
-    /// The found service may be on any network. In two cases, however, it must be on one of the `own` networks:
+    /// The found service may be on any network. In two cases, however, it must be on one of the `own`
+    /// networks:
     /// - The name has the form `NAME.NETWORK`, which could also be a host outside of the swarm.
-    /// - The labelled service is in a stack, but the found service is not. The name could then mean a future service of that stack.
+    /// - The labelled service is in a stack, but the found service is not. The name could then mean a future
+    ///   service of that stack.
     fn find_by_full_name(&self, name: &str, own: &[&str], stack: &str) -> Option<HostResolution> {
         let services = self.services.get_or_init(|| {
             let services = self.state.services.values();
@@ -128,7 +135,8 @@ impl<'a> HostIndex<'a> {
         })
     }
 
-    /// Resolves a name that is bound to the stack of `service` but is not on its networks. Returns `None` if the name is not bound.
+    /// Resolves a name that is bound to the stack of `service` but is not on its networks. Returns `None` if
+    /// the name is not bound.
     fn find_bound(&self, name: &str, own: &[&str], service: &Service) -> Option<HostResolution> {
         let mut bound = service.bound_names.iter();
         bound.find(|bound| bound.kind() == RouteNameKind::Host && bound.name == name)?;
@@ -177,7 +185,8 @@ impl<'a> HostIndex<'a> {
         let owners = groups.iter().flat_map(|(_, owners)| owners.iter());
         let all: BTreeSet<&str> = owners.map(|owner| owner.name).collect();
         let all = Vec::from_iter(all);
-        // As in DNS, several services of one stack can share an alias on a network. The alias then resolves to all of them.
+        // As in DNS, several services of one stack can share an alias on a network. The alias then resolves
+        // to all of them.
         Some(
             match groups.iter().find(|(_, owners)| owners.len() >= all.len()) {
                 Some((network_id, owners)) => HostResolution {
@@ -194,7 +203,9 @@ impl<'a> HostIndex<'a> {
         )
     }
 
-    /// Returns an error entry if the name exists only on networks that the service `requester` may not use. The gateway must not resolve such a name. A name with a dot is left to external DNS, unless the name exists on a network that the gateway has joined.
+    /// Returns an error entry if the name exists only on networks that the service `requester` may not use.
+    /// The gateway must not resolve such a name. A name with a dot is left to external DNS, unless the name
+    /// exists on a network that the gateway has joined.
     fn find_on_other_networks(&self, name: &str, requester: &str) -> Option<HostResolution> {
         name_splits(name).into_iter().find_map(|(bare, network)| {
             let mut known = self.names().get(bare)?.iter();
@@ -273,7 +284,8 @@ pub(super) fn hosts_in_labels(labels: &Labels) -> impl Iterator<Item = String> {
     addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
 }
 
-/// Lists all ways to split a name, in the order of `dns/src/core/lookup.rs`. The whole name is first, then each split from the right.
+/// Lists all ways to split a name, in the order of `dns/src/core/lookup.rs`. The whole name is first, then
+/// each split from the right.
 pub(super) fn name_splits(name: &str) -> Vec<NameSplit<'_>> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let split = name

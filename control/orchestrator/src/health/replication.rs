@@ -1,4 +1,5 @@
-//! Health rules for volume replication: a standby is missing or too old, a node with data is down, a lease cannot work, or a failover has left newer data behind.
+//! Health rules for volume replication: a standby is missing or too old, a node with data is down, a lease
+//! cannot work, or a failover has left newer data behind.
 
 use skep_model::api::finding::Finding;
 use skep_model::*;

@@ -1,6 +1,9 @@
-//! Allocates IP addresses for containers and services. Each gets the requested address, or else the next free address. A freed address is quarantined for a while: it is reused only if no other address is left. `quarantine.rs` defines how long the quarantine lasts.
+//! Allocates IP addresses for containers and services. Each gets the requested address, or else the next free
+//! address. A freed address is quarantined for a while: it is reused only if no other address is left.
+//! `quarantine.rs` defines how long the quarantine lasts.
 //!
-//! Each command has its own allocator, which reads a network's addresses from the state when the command first needs them.
+//! Each command has its own allocator, which reads a network's addresses from the state when the command
+//! first needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,7 +26,8 @@ pub enum Unavailable {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Usage {
     pub subnet: String,
-    /// The number of addresses that cannot be allocated. Includes the subnet's network and broadcast addresses.
+    /// The number of addresses that cannot be allocated. Includes the subnet's network and broadcast
+    /// addresses.
     pub used: u64,
     /// The number of free addresses in the subnet's IP range.
     pub free: u64,
@@ -32,7 +36,8 @@ pub struct Usage {
 #[derive(Default)]
 struct NetworkAddresses {
     used: BTreeSet<IpAddr>,
-    /// Recently freed addresses, each with the end of its quarantine. Until then, it is reused only as a last resort.
+    /// Recently freed addresses, each with the end of its quarantine. Until then, it is reused only as a last
+    /// resort.
     quarantined: BTreeMap<IpAddr, Timestamp>,
     /// The quarantined addresses that are still free, sorted by the end of their quarantine.
     queue: BTreeSet<(Timestamp, IpAddr)>,
@@ -70,7 +75,8 @@ impl NetworkAddresses {
             used: own.filter_map(|text| parse_ip(text)).chain(allocated).collect(),
             ..NetworkAddresses::default()
         };
-        // Recently freed addresses are added last, because an address that has already been reused must count as in use.
+        // Recently freed addresses are added last, because an address that has already been reused must count
+        // as in use.
         for (address, entry) in state
             .quarantined
             .in_network(network_id)
@@ -118,7 +124,8 @@ pub struct AddressAllocator {
     state: ClusterState,
     now: Timestamp,
     networks: BTreeMap<String, NetworkAddresses>,
-    /// For each subnet, the address at which the next search begins. All addresses below it are in use or quarantined. That stays true, because nothing is freed while the allocator exists.
+    /// For each subnet, the address at which the next search begins. All addresses below it are in use or
+    /// quarantined. That stays true, because nothing is freed while the allocator exists.
     cursor: BTreeMap<(String, IpNet), u128>,
 }
 
@@ -137,7 +144,8 @@ impl AddressAllocator {
         entry.or_insert_with(|| NetworkAddresses::read(&self.state, self.now, network_id))
     }
 
-    /// Allocates one address for each address family of the network. Allocates nothing if any family has no free address.
+    /// Allocates one address for each address family of the network. Allocates nothing if any family has no
+    /// free address.
     pub fn allocate(&mut self, network: &Network) -> Option<Vec<Address>> {
         let mut taken = Vec::new();
         for family in Family::ALL {
@@ -155,7 +163,9 @@ impl AddressAllocator {
         (!taken.is_empty()).then_some(taken)
     }
 
-    /// Allocates one address. Tries the subnets in round-robin order, and takes the lowest address in a subnet that is neither in use nor quarantined. If only quarantined addresses are left, takes the one that has been free longest.
+    /// Allocates one address. Tries the subnets in round-robin order, and takes the lowest address in a
+    /// subnet that is neither in use nor quarantined. If only quarantined addresses are left, takes the one
+    /// that has been free longest.
     pub fn allocate_one(&mut self, network: &Network, family: Family) -> Option<Address> {
         let subnets: Vec<(IpNet, IpNet)> = subnets_of(network, family)
             .map(|(config, subnet)| (subnet, config.range.parse().unwrap_or(subnet)))
@@ -163,7 +173,8 @@ impl AddressAllocator {
         let addresses = self.networks.entry(network.id.clone());
         let addresses =
             addresses.or_insert_with(|| NetworkAddresses::read(&self.state, self.now, &network.id));
-        // The number of allocated addresses determines which subnet is tried first, so no round-robin position is stored.
+        // The number of allocated addresses determines which subnet is tried first, so no round-robin
+        // position is stored.
         let offset = match subnets.len() {
             1 => 0,
             _ => {

@@ -1,4 +1,5 @@
-//! The table of all `skep.*` labels. The API refuses a label that is not listed here. `docs/reference/labels.md` is generated from this table.
+//! The table of all `skep.*` labels. The API refuses a label that is not listed here.
+//! `docs/reference/labels.md` is generated from this table.
 
 use super::scope::Scope::{self, *};
 use super::value::Type::{self, *};

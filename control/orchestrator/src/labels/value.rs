@@ -1,4 +1,5 @@
-//! The types of label values. Each type has one parser, so a spelling that one label accepts is valid for all labels of that type.
+//! The types of label values. Each type has one parser, so a spelling that one label accepts is valid for all
+//! labels of that type.
 
 use std::net::{IpAddr, Ipv6Addr};
 

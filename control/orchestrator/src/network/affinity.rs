@@ -1,6 +1,7 @@
-//! Reads the label `skep.ingress.affinity`, which sends all connections of one client to the same task. The gateway has affinity by
-//! default, because each gateway task counts rate limits separately. That default is off if the gateway is behind a proxy. The data
-//! plane applies affinity in `ebpf/programs/src/bin/datapath/row.rs`.
+//! Reads the label `skep.ingress.affinity`, which sends all connections of one client to the same task. The
+//! gateway has affinity by default, because each gateway task counts rate limits separately. That default is
+//! off if the gateway is behind a proxy. The data plane applies affinity in
+//! `ebpf/programs/src/bin/datapath/row.rs`.
 
 use skep_model::*;
 
@@ -19,7 +20,8 @@ fn parse(text: &str) -> Option<bool> {
     }
 }
 
-/// All clients behind a proxy share the proxy's address. Affinity would send them all to one gateway task and might overload it.
+/// All clients behind a proxy share the proxy's address. Affinity would send them all to one gateway task and
+/// might overload it.
 fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
     let mut labels = spec.labels.iter();
     labels.any(|(key, value)| key.eq_ignore_ascii_case(TRUSTED_IPS_LABEL) && !value.trim().is_empty())

@@ -1,6 +1,7 @@
-//! Decides who may connect to published ports from outside, based on each service's label `skep.ingress.allow`. `skep ingress allow`
-//! puts the same label on the swarm, where it sets the default. This module refuses a list if it is too long or has an invalid
-//! network. The data plane enforces the lists in `ebpf/programs/src/bin/datapath/allowed.rs`.
+//! Decides who may connect to published ports from outside, based on each service's label
+//! `skep.ingress.allow`. `skep ingress allow` puts the same label on the swarm, where it sets the default.
+//! This module refuses a list if it is too long or has an invalid network. The data plane enforces the lists
+//! in `ebpf/programs/src/bin/datapath/allowed.rs`.
 
 use ipnet::IpNet;
 use skep_model::*;
@@ -17,11 +18,13 @@ pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
 pub const ALL: &str = "all";
 /// The maximum number of networks in all labels together. The data plane has room for twice as many.
 const MAX_NETWORKS: usize = 65_536;
-/// The limit on this product: (networks in the default list) × (services that use the list). The product matters because nodes get one
-/// copy of the list per service. At this limit, the message to a node is 20 MB. The maximum message size is 64 MB.
+/// The limit on this product: (networks in the default list) × (services that use the list). The product
+/// matters because nodes get one copy of the list per service. At this limit, the message to a node is 20 MB.
+/// The maximum message size is 64 MB.
 const MAX_DEFAULT_ENTRIES: usize = 1_000_000;
 
-/// Parses the networks in a label. An empty list means that everybody may connect. The error names the invalid network.
+/// Parses the networks in a label. An empty list means that everybody may connect. The error names the
+/// invalid network.
 pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
     if text.trim() == ALL {
         return Ok(Vec::new());
@@ -29,7 +32,8 @@ pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
     labels::parse_networks(text)
 }
 
-/// Copies the allow list from a service's `old` labels to the `new` labels of an update, if [`KEEP_LABEL`] is set. An update that sets either label explicitly is left unchanged.
+/// Copies the allow list from a service's `old` labels to the `new` labels of an update, if [`KEEP_LABEL`] is
+/// set. An update that sets either label explicitly is left unchanged.
 pub fn carry_over(old: &Labels, new: &mut Labels) {
     let keys = [LABEL, KEEP_LABEL];
     let should_keep = labels::flag(old, KEEP_LABEL) == Some(true) && old.contains_key(LABEL);
@@ -71,7 +75,8 @@ fn uses_default(spec: &ServiceSpec) -> bool {
     publishes && !spec.labels.contains_key(LABEL)
 }
 
-/// Checks that the default list fits into a node's message. `networks` is the list's length. `added` is the number of new services.
+/// Checks that the default list fits into a node's message. `networks` is the list's length. `added` is the
+/// number of new services.
 fn check_defaults(state: &ClusterState, networks: usize, added: usize) -> Result<(), Rejection> {
     if networks == 0 {
         return Ok(());
@@ -86,7 +91,8 @@ fn check_defaults(state: &ClusterState, networks: usize, added: usize) -> Result
     )))
 }
 
-/// Checks the allow label and returns its networks. `service` is the name of the labelled service, or `None` for the swarm's label.
+/// Checks the allow label and returns its networks. `service` is the name of the labelled service, or `None`
+/// for the swarm's label.
 fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result<Vec<IpNet>, Rejection> {
     let Some(text) = labels.get(LABEL) else {
         return Ok(Vec::new());
@@ -114,7 +120,8 @@ fn parse_label(labels: &Labels) -> Option<Result<Vec<IpNet>, String>> {
     labels.get(LABEL).map(|text| parse(text))
 }
 
-/// The client networks that may connect to a service that has no allow label. An empty list means that everybody may connect.
+/// The client networks that may connect to a service that has no allow label. An empty list means that
+/// everybody may connect.
 pub fn default_networks(state: &ClusterState) -> Vec<IpNet> {
     let cluster = state.cluster.as_ref();
     let limit = cluster.and_then(|cluster| parse_label(&cluster.spec.labels));
@@ -142,7 +149,8 @@ pub fn service_overrides(state: &ClusterState) -> Vec<ServiceAllowList<'_>> {
     services
 }
 
-/// Looks up who may connect to each service. Caches the swarm's default list, so that the list is parsed only once.
+/// Looks up who may connect to each service. Caches the swarm's default list, so that the list is parsed only
+/// once.
 pub struct AllowLists {
     default: Vec<Address>,
 }
@@ -154,7 +162,8 @@ impl AllowLists {
         }
     }
 
-    /// The client networks that may connect to a service with these labels. An empty list means that everybody may connect.
+    /// The client networks that may connect to a service with these labels. An empty list means that
+    /// everybody may connect.
     pub fn for_labels(&self, labels: &Labels) -> Vec<Address> {
         match parse_label(labels) {
             Some(Ok(networks)) => addresses(networks),

@@ -1,5 +1,6 @@
-//! Decides which pairs of nodes test their connectivity, which nodes count as cut off, and whether new tasks avoid those nodes. The
-//! warnings for `docker node inspect` and `docker info` are also here. `agent/network/src/connectivity.rs` runs the tests.
+//! Decides which pairs of nodes test their connectivity, which nodes count as cut off, and whether new tasks
+//! avoid those nodes. The warnings for `docker node inspect` and `docker info` are also here.
+//! `agent/network/src/connectivity.rs` runs the tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,15 +8,16 @@ use skep_model::Task;
 
 use crate::state::ClusterState;
 
-/// Each node tests this many nodes before it and this many after it, in the order of node indexes. It also tests all managers.
+/// Each node tests this many nodes before it and this many after it, in the order of node indexes. It also
+/// tests all managers.
 const NEIGHBOURS_PER_SIDE: usize = 10;
 
 pub const CUT_OFF_WARNING: &str =
     "overlay networks do not work between it and most other nodes: it gets no new tasks that need one";
 pub const SPLIT_WARNING: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect says why)";
 
-/// Returns the nodes that node `own` tests. A worker tests its neighbours and all managers. A manager tests all nodes. If A tests B,
-/// then B also tests A.
+/// Returns the nodes that node `own` tests. A worker tests its neighbours and all managers. A manager tests
+/// all nodes. If A tests B, then B also tests A.
 pub fn test_peers(own: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
     let mut partners: BTreeSet<u32> = if managers.contains(&own) {
         nodes.clone()
@@ -37,7 +39,8 @@ pub fn test_peers(own: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> 
     partners
 }
 
-/// Returns the nodes directly before and after `own` in index order, wrapping around at the ends. Both are among its [`test_peers`].
+/// Returns the nodes directly before and after `own` in index order, wrapping around at the ends. Both are
+/// among its [`test_peers`].
 pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     let after = nodes.range(own + 1..).next().or(nodes.first());
     let before = nodes.range(..own).next_back().or(nodes.last());
@@ -45,12 +48,15 @@ pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     near.filter(|node| *node != own).collect()
 }
 
-/// Returns each ready node whose `is_cut_off` flag must change, with the new value. `reports` has one entry for each reporting node, by id. The entry lists the indexes of the unreachable nodes. A node's flag changes only after test results are known for at least half of its [`test_peers`].
+/// Returns each ready node whose `is_cut_off` flag must change, with the new value. `reports` has one entry
+/// for each reporting node, by id. The entry lists the indexes of the unreachable nodes. A node's flag
+/// changes only after test results are known for at least half of its [`test_peers`].
 pub fn cut_off_changes(
     state: &ClusterState,
     reports: &BTreeMap<String, BTreeSet<u32>>,
 ) -> Vec<(String, bool)> {
-    // Return early in the usual case, in which nothing is broken. This keeps the check cheap in a large swarm.
+    // Return early in the usual case, in which nothing is broken. This keeps the check cheap in a large
+    // swarm.
     if reports.values().all(BTreeSet::is_empty) && !state.nodes.values().any(|node| node.is_isolated) {
         return Vec::new();
     }
@@ -72,7 +78,8 @@ pub fn cut_off_changes(
     changes.collect()
 }
 
-/// Whether the network fails between the node and most of the nodes that it tests. Returns `None` if too few results are known.
+/// Whether the network fails between the node and most of the nodes that it tests. Returns `None` if too few
+/// results are known.
 fn is_cut_off(node: u32, partners: &BTreeSet<u32>, reports: &BTreeMap<u32, &BTreeSet<u32>>) -> Option<bool> {
     let reports_unreachable = |one: u32, other: u32| reports.get(&one).map(|cut| cut.contains(&other));
     let mut known = 0;
@@ -88,14 +95,15 @@ fn is_cut_off(node: u32, partners: &BTreeSet<u32>, reports: &BTreeMap<u32, &BTre
     (2 * known >= partners.len()).then_some(2 * broken > partners.len())
 }
 
-/// Whether most nodes seem to be cut off. The scheduler then ignores `is_cut_off`, because no single node is at fault and tasks must
-/// run somewhere.
+/// Whether most nodes seem to be cut off. The scheduler then ignores `is_cut_off`, because no single node is
+/// at fault and tasks must run somewhere.
 pub fn is_split(state: &ClusterState) -> bool {
     let cut_off = state.ready_nodes().filter(|node| node.is_isolated).count();
     cut_off > 0 && 2 * cut_off > state.ready_nodes().count()
 }
 
-/// Whether the task uses an overlay network. The ingress network for published ports counts as an overlay network.
+/// Whether the task uses an overlay network. The ingress network for published ports counts as an overlay
+/// network.
 pub fn uses_overlay(state: &ClusterState, task: &Task) -> bool {
     task.networks
         .iter()

@@ -1,4 +1,6 @@
-//! The DNS zones that all nodes serve to clients outside the swarm (`skep dns zone`). This file validates zone names and selects the service data that nodes need. `agent/network/src/core/dns_zones.rs` resolves names, and `dns/src/catalog/zone.rs` builds the responses.
+//! The DNS zones that all nodes serve to clients outside the swarm (`skep dns zone`). This file validates
+//! zone names and selects the service data that nodes need. `agent/network/src/core/dns_zones.rs` resolves
+//! names, and `dns/src/catalog/zone.rs` builds the responses.
 //!
 //! A label of the swarm lists the zones. If there are no zones, nodes get no zone data.
 
@@ -15,8 +17,8 @@ use crate::state::{ClusterState, serving};
 
 /// This swarm label lists the names of the DNS zones, separated by commas.
 pub const LABEL: &str = "skep.dns.zones";
-/// This node label lists the addresses at which clients reach the node. A node needs the label only if these addresses differ from its
-/// data path address.
+/// This node label lists the addresses at which clients reach the node. A node needs the label only if these
+/// addresses differ from its data path address.
 pub const ADDRESS_LABEL: &str = "skep.dns.address";
 /// The ports of DNS and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];
@@ -28,7 +30,8 @@ const STACK_LABEL: &str = "com.docker.stack.namespace";
 pub struct ZoneServerStatus {
     /// The addresses on which the node now answers for the zones.
     pub addresses: Vec<IpAddr>,
-    /// The reasons why the node cannot answer on other addresses, such as "port 53/udp of 192.0.2.1 is taken by dnsmasq (pid 812)".
+    /// The reasons why the node cannot answer on other addresses, such as "port 53/udp of 192.0.2.1 is taken
+    /// by dnsmasq (pid 812)".
     pub obstacles: Vec<String>,
 }
 
@@ -181,7 +184,8 @@ fn serving_node_indexes(state: &ClusterState, service: &Service) -> Vec<u32> {
     Vec::from_iter(BTreeSet::from_iter(nodes.map(|node| node.index)))
 }
 
-/// Returns the service's DNS names. A service in a stack also gets the name `SERVICE.STACK`, because many programs reject underscores.
+/// Returns the service's DNS names. A service in a stack also gets the name `SERVICE.STACK`, because many
+/// programs reject underscores.
 fn dns_names(spec: &ServiceSpec) -> Vec<String> {
     let stack = spec.labels.get(STACK_LABEL);
     let short = stack.and_then(|stack| {
@@ -191,8 +195,9 @@ fn dns_names(spec: &ServiceSpec) -> Vec<String> {
     std::iter::once(spec.name.clone()).chain(short).collect()
 }
 
-/// Returns the labels that determine the gateway's host names. These are a service's routes, or the settings of the gateway itself.
-/// Middleware labels are left out, because they may hold passwords and do not affect names.
+/// Returns the labels that determine the gateway's host names. These are a service's routes, or the settings
+/// of the gateway itself. Middleware labels are left out, because they may hold passwords and do not affect
+/// names.
 fn route_labels(spec: &ServiceSpec, is_strict: bool) -> Labels {
     let is_read = |key: &str| {
         let key = key.to_ascii_lowercase();

@@ -1,5 +1,5 @@
-//! Decides which networks are encrypted, and which nodes get each other's WireGuard keys. `--opt encrypted` encrypts one network.
-//! `skep swarm encrypt always` encrypts all networks and the routing mesh.
+//! Decides which networks are encrypted, and which nodes get each other's WireGuard keys. `--opt encrypted`
+//! encrypts one network. `skep swarm encrypt always` encrypts all networks and the routing mesh.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,8 @@ use skep_model::*;
 
 use crate::state::*;
 
-/// This driver option encrypts an overlay network. As in Swarm, its value is ignored (libnetwork drivers/overlay/ov_network.go).
+/// This driver option encrypts an overlay network. As in Swarm, its value is ignored (libnetwork
+/// drivers/overlay/ov_network.go).
 pub const ENCRYPTED_OPTION: &str = "encrypted";
 /// A swarm label that encrypts every network and the routing mesh.
 pub const LABEL: &str = "skep.network.encrypt";
@@ -26,7 +27,8 @@ pub fn is_always_encrypted(state: &ClusterState) -> bool {
     cluster.is_some_and(|c| c.spec.labels.contains_key(LABEL))
 }
 
-/// Whether the network's packets go through WireGuard between nodes. Encrypting the ingress network encrypts the routing mesh.
+/// Whether the network's packets go through WireGuard between nodes. Encrypting the ingress network encrypts
+/// the routing mesh.
 pub fn is_encrypted(state: &ClusterState, network: &Network) -> bool {
     if network.spec.is_node_local() {
         return false;
@@ -56,7 +58,8 @@ pub enum EncryptionPeers<'a> {
 }
 
 impl<'a> EncryptionPeers<'a> {
-    /// Finds the nodes that share an encrypted network with a given node. `hosted` holds the networks of that node.
+    /// Finds the nodes that share an encrypted network with a given node. `hosted` holds the networks of that
+    /// node.
     pub fn new(state: &'a ClusterState, hosted: &BTreeMap<&str, &Network>) -> Self {
         if is_mesh_encrypted(state) {
             return Self::All;

@@ -1,7 +1,9 @@
-//! Decides which services accept IPv6 clients on their published ports (`skep.ingress.ipv6`), and at which addresses their tasks do.
+//! Decides which services accept IPv6 clients on their published ports (`skep.ingress.ipv6`), and at which
+//! addresses their tasks do.
 //!
-//! Docker cannot add a subnet to a network that has containers. So if the ingress network has no IPv6 subnet, a task's IPv6 address is
-//! derived from its IPv4 address, and `agent/network/src/ingress_ipv6.rs` adds it to the running container.
+//! Docker cannot add a subnet to a network that has containers. So if the ingress network has no IPv6 subnet,
+//! a task's IPv6 address is derived from its IPv4 address, and `agent/network/src/ingress_ipv6.rs` adds it to
+//! the running container.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -14,7 +16,8 @@ use crate::state::ClusterState;
 /// A label of a service, or of the swarm, where it sets the default.
 pub const LABEL: &str = "skep.ingress.ipv6";
 
-/// The subnet of derived addresses. All swarms use the same unique local prefix, because these addresses never leave their node.
+/// The subnet of derived addresses. All swarms use the same unique local prefix, because these addresses
+/// never leave their node.
 pub const SUBNET: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0x6b65, 0x7000, 0, 0, 0, 0, 0), 96);
 pub const GATEWAY: Ipv6Addr = derive(Ipv4Addr::new(0, 0, 0, 1));
 
@@ -33,7 +36,8 @@ pub fn is_enabled_by_default(state: &ClusterState) -> bool {
     })
 }
 
-/// Whether the service accepts IPv6 clients. A service with a dedicated floating IP accepts only the family of that address.
+/// Whether the service accepts IPv6 clients. A service with a dedicated floating IP accepts only the family
+/// of that address.
 pub fn is_enabled(state: &ClusterState, service: &Service) -> bool {
     match crate::floating_ip::scope_of(service) {
         Some(address) => address.is_ipv6(),

@@ -1,14 +1,15 @@
-//! Limits the number of ports that the swarm can publish through the routing mesh. The managers refuse a service that would exceed the
-//! limit. `apply/service.rs` checks for port conflicts.
+//! Limits the number of ports that the swarm can publish through the routing mesh. The managers refuse a
+//! service that would exceed the limit. `apply/service.rs` checks for port conflicts.
 
 use skep_model::*;
 
 use crate::errors::failed_precondition;
 use crate::state::ClusterState;
 
-/// The maximum number of published ports per protocol. The eBPF maps have room for this many (`MAX_PUBLISHED` in
-/// `ebpf/common/src/tables.rs`). The limit has a second reason. Each node reserves every published port, but needs free source ports
-/// for its own connections. A node has 28,232 source ports (`net.ipv4.ip_local_port_range`).
+/// The maximum number of published ports per protocol. The eBPF maps have room for this many (`MAX_PUBLISHED`
+/// in `ebpf/common/src/tables.rs`). The limit has a second reason. Each node reserves every published port,
+/// but needs free source ports for its own connections. A node has 28,232 source ports
+/// (`net.ipv4.ip_local_port_range`).
 const MAX_PUBLISHED_PORTS: usize = 20_000;
 
 fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
@@ -16,7 +17,8 @@ fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
     in_mesh.filter(|p| p.protocol() == protocol).count()
 }
 
-/// Checks that the spec's published ports fit within the swarm's limit. `id` identifies the service, which need not exist yet.
+/// Checks that the spec's published ports fit within the swarm's limit. `id` identifies the service, which
+/// need not exist yet.
 pub fn check_port_limit(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<(), Rejection> {
     let Some(endpoint) = &spec.endpoint else {
         return Ok(());

@@ -1,9 +1,11 @@
-//! Decides when the next step of a probe key rotation is due, and which nodes delay it. `apply/probe_key.rs` applies the steps.
+//! Decides when the next step of a probe key rotation is due, and which nodes delay it. `apply/probe_key.rs`
+//! applies the steps.
 //!
-//! Nodes sign their probes with a shared key. A node that leaves or is removed still knows that key, so the key is replaced in three
-//! steps. First, every node learns and accepts the new key. Then all nodes sign with the new key, and still accept the old one. Last,
-//! the old key is dropped. A step begins only when every node has finished the previous step. As a result, no node ever refuses a
-//! probe because of its key, and no live node is mistaken for dead.
+//! Nodes sign their probes with a shared key. A node that leaves or is removed still knows that key, so the
+//! key is replaced in three steps. First, every node learns and accepts the new key. Then all nodes sign with
+//! the new key, and still accept the old one. Last, the old key is dropped. A step begins only when every
+//! node has finished the previous step. As a result, no node ever refuses a probe because of its key, and no
+//! live node is mistaken for dead.
 //!
 //! The rotation does not wait for a node that is down. Such a node learns the current key when it reconnects.
 
@@ -13,12 +15,15 @@ use skep_model::*;
 
 use crate::state::ClusterState;
 
-/// Returns the [`RotateProbeKey::finished_step`] value for the next step of the key rotation. Returns `None` if no step is needed, or if some node is still behind. `applied` maps the id of each connected node to the Raft index that the node has applied.
+/// Returns the [`RotateProbeKey::finished_step`] value for the next step of the key rotation. Returns `None`
+/// if no step is needed, or if some node is still behind. `applied` maps the id of each connected node to the
+/// Raft index that the node has applied.
 pub fn next_step(state: &ClusterState, applied: &BTreeMap<String, u64>) -> Option<u64> {
     let cluster = state.cluster.as_ref()?;
     match &cluster.probe_key_rotation {
         None => cluster.is_probe_key_exposed.then_some(0),
-        // Another node left before anybody signed with the new key. That node may know the new key, so the rotation starts again.
+        // Another node left before anybody signed with the new key. That node may know the new key, so the
+        // rotation starts again.
         Some(change) if cluster.is_probe_key_exposed && !change.is_new_key_active => Some(change.since),
         Some(change) => lagging_nodes(state, applied, change.since)
             .next()

@@ -1,5 +1,5 @@
-//! Reads the label `skep.network.sources`: the networks that a container routes for without masquerading, such as the clients of a VPN.
-//! The data plane applies it in `ebpf/programs/src/bin/datapath/routed.rs`.
+//! Reads the label `skep.network.sources`: the networks that a container routes for without masquerading,
+//! such as the clients of a VPN. The data plane applies it in `ebpf/programs/src/bin/datapath/routed.rs`.
 
 use std::net::Ipv4Addr;
 
@@ -71,7 +71,8 @@ pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>
     Ok(sources)
 }
 
-/// Checks a service's label. An unchanged label is accepted, so that a network that was created later does not block updates. Nodes report such an overlap.
+/// Checks a service's label. An unchanged label is accepted, so that a network that was created later does
+/// not block updates. Nodes report such an overlap.
 pub fn check_service(
     state: &ClusterState,
     spec: &ServiceSpec,

@@ -1,5 +1,6 @@
-//! Rejects a running task when its node no longer meets the task's constraints. Also rejects a task if its node no longer has the
-//! reserved CPUs, memory or generic resources. `scheduler/` chooses the nodes for new tasks.
+//! Rejects a running task when its node no longer meets the task's constraints. Also rejects a task if its
+//! node no longer has the reserved CPUs, memory or generic resources. `scheduler/` chooses the nodes for new
+//! tasks.
 //!
 //! In Swarm: swarmkit manager/orchestrator/constraintenforcer.
 
@@ -14,14 +15,18 @@ use crate::scheduler::node_info::reserved;
 use crate::state::*;
 use crate::volume_data::local;
 
-/// The resources that an active node has left. The reservations of its tasks are subtracted in order, oldest task first.
+/// The resources that an active node has left. The reservations of its tasks are subtracted in order, oldest
+/// task first.
 struct FreeResources {
-    /// The free CPU (in nanoseconds per second) and free memory (in bytes). `None` until the node's Engine has reported its capacity.
+    /// The free CPU (in nanoseconds per second) and free memory (in bytes). `None` until the node's Engine
+    /// has reported its capacity.
     capacity: Option<(i64, i64)>,
     generic: ResourcePool,
 }
 
-/// Evicts tasks that no longer fit their node. Checks only active nodes: drained nodes lose their tasks anyway, and paused nodes keep their tasks. Checks resources only if `check_resources` is set, because a node can become overbooked only when the node itself changes.
+/// Evicts tasks that no longer fit their node. Checks only active nodes: drained nodes lose their tasks
+/// anyway, and paused nodes keep their tasks. Checks resources only if `check_resources` is set, because a
+/// node can become overbooked only when the node itself changes.
 pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_resources: bool) {
     let mut left: BTreeMap<&str, FreeResources> = BTreeMap::new();
     let mut parsed: BTreeMap<(&str, u64), Option<Vec<Constraint>>> = BTreeMap::new();
@@ -49,8 +54,9 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_res
     }
 }
 
-/// Returns the spec to check the task against. This is normally the service's current spec, which can change without a new task. A
-/// task that still waits for an update is checked against its own spec, because the update replaces tasks at its own pace.
+/// Returns the spec to check the task against. This is normally the service's current spec, which can change
+/// without a new task. A task that still waits for an update is checked against its own spec, because the
+/// update replaces tasks at its own pace.
 fn effective_spec<'a>(state: &'a ClusterState, task: &'a Task) -> (&'a TaskSpec, u64) {
     let settled = |service: &Service| {
         let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
@@ -66,7 +72,8 @@ fn constraints_of(spec: &TaskSpec) -> &[String] {
     spec.placement.as_ref().map_or(&[], |p| &p.constraints)
 }
 
-/// Lists the wanted, assigned and unfinished tasks that have a reservation or a constraint. The oldest task comes first.
+/// Lists the wanted, assigned and unfinished tasks that have a reservation or a constraint. The oldest task
+/// comes first.
 fn oldest_first<'a>(round: &Round<'a, '_>, services: &Services<'a>) -> Vec<&'a Task> {
     let needs_check = |task: &&Task| {
         is_wanted(task)

@@ -1,9 +1,11 @@
-//! Decides in which order nodes take over a floating IP, and spreads the addresses evenly over the nodes. The nodes in this order
-//! are the address's owners. Also chooses the observers, the nodes that grant the lease. `control/orchestrator/src/floating_ip.rs` decides who is eligible.
+//! Decides in which order nodes take over a floating IP, and spreads the addresses evenly over the nodes. The
+//! nodes in this order are the address's owners. Also chooses the observers, the nodes that grant the lease.
+//! `control/orchestrator/src/floating_ip.rs` decides who is eligible.
 //!
-//! The planner moves as few addresses as possible. The first owner stays as long as it is eligible. The other owners keep their order,
-//! because the address may already have failed over in that order. For balance, an address moves only to a node that has at least two
-//! fewer addresses. A node that comes back is added at the end of the order.
+//! The planner moves as few addresses as possible. The first owner stays as long as it is eligible. The other
+//! owners keep their order, because the address may already have failed over in that order. For balance, an
+//! address moves only to a node that has at least two fewer addresses. A node that comes back is added at the
+//! end of the order.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +21,14 @@ const MAX_OBSERVERS: usize = 7;
 struct Ranking<'a> {
     address: &'a FloatingIp,
     candidates: Candidates<'a>,
-    /// If set, the address is not moved for balance. Either a user chose the address's node, or a move would break connections.
+    /// If set, the address is not moved for balance. Either a user chose the address's node, or a move would
+    /// break connections.
     is_sticky: bool,
     owners: Vec<u32>,
 }
 
-/// Computes the failover order and the observers of every floating IP. Returns only the results that differ from the state.
+/// Computes the failover order and the observers of every floating IP. Returns only the results that differ
+/// from the state.
 pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
     if state.floating_ips.is_empty() {
         return Vec::new();
@@ -89,8 +93,9 @@ fn spread(ranked: &[Ranking]) -> Vec<Option<u32>> {
     firsts
 }
 
-/// Balances the addresses. An address moves if an eligible node has at least two fewer addresses than the current node. Prefers an
-/// address that moves anyway, then the newest address. Each move narrows the gap between two nodes, so the loop ends.
+/// Balances the addresses. An address moves if an eligible node has at least two fewer addresses than the
+/// current node. Prefers an address that moves anyway, then the newest address. Each move narrows the gap
+/// between two nodes, so the loop ends.
 fn even_out(ranked: &[Ranking], firsts: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
         let load_of = |node: u32| load.get(&node).copied().unwrap_or(0);
@@ -123,7 +128,8 @@ impl Ranking<'_> {
         self.candidates.all.iter().any(|n| n.index == node)
     }
 
-    /// Returns the highest-ranked node that is still eligible to be first. Under the current ranking, that node holds the address.
+    /// Returns the highest-ranked node that is still eligible to be first. Under the current ranking, that
+    /// node holds the address.
     fn current_primary(&self) -> Option<u32> {
         let mut owners = self.address.owners.iter().copied();
         owners.find(|owner| self.may_be_first(*owner))
@@ -134,7 +140,8 @@ impl Ranking<'_> {
         nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
     }
 
-    /// Starts the new ranking with `first`, and appends the old owners in order. Owners that may be first come before the others.
+    /// Starts the new ranking with `first`, and appends the old owners in order. Owners that may be first
+    /// come before the others.
     fn keep_owners(&mut self, first: Option<u32>) {
         let previous = self.address.owners.iter().copied();
         let (may, others): (Vec<u32>, Vec<u32>) = previous
@@ -143,8 +150,9 @@ impl Ranking<'_> {
         self.owners = first.into_iter().chain(may).chain(others).collect();
     }
 
-    /// Appends the remaining candidates to the ranking. Nodes eligible for first place precede the others. The second node takes over
-    /// when the first node dies. So addresses with the same first node get different second nodes, if possible.
+    /// Appends the remaining candidates to the ranking. Nodes eligible for first place precede the others.
+    /// The second node takes over when the first node dies. So addresses with the same first node get
+    /// different second nodes, if possible.
     fn append_candidates(&mut self, seconds: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;
@@ -167,11 +175,13 @@ impl Ranking<'_> {
     }
 }
 
-/// Chooses the observers, the nodes that grant the lease on an address. Their number is odd, so a network partition cannot leave two
-/// equal halves. A swarm of two nodes is the exception: both nodes are observers, and the lease follows a special rule.
+/// Chooses the observers, the nodes that grant the lease on an address. Their number is odd, so a network
+/// partition cannot leave two equal halves. A swarm of two nodes is the exception: both nodes are observers,
+/// and the lease follows a special rule.
 ///
-/// Ready observers stay. Unreachable observers are removed only if a majority of the current observers is ready. Without that
-/// majority, this manager may itself be cut off, and the unreachable observers may have granted the lease to another node.
+/// Ready observers stay. Unreachable observers are removed only if a majority of the current observers is
+/// ready. Without that majority, this manager may itself be cut off, and the unreachable observers may have
+/// granted the lease to another node.
 fn select_observers(state: &ClusterState, current: &[u32]) -> Vec<u32> {
     let mut nodes: Vec<(u32, bool)> = state
         .nodes

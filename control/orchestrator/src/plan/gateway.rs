@@ -1,5 +1,5 @@
-//! Connects the gateway's tasks to the networks of services with routes. Disconnects the tasks from networks that nothing else uses.
-//! `control/orchestrator/src/gateway.rs` selects the networks.
+//! Connects the gateway's tasks to the networks of services with routes. Disconnects the tasks from networks
+//! that nothing else uses. `control/orchestrator/src/gateway.rs` selects the networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

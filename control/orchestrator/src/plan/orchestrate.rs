@@ -1,5 +1,6 @@
-//! Decides which tasks a service needs next. `replicated.rs`, `global.rs` and `jobs.rs` each plan the tasks for one kind of service.
-//! `cron.rs` decides when a scheduled service runs. The code that all modes share is in `slot.rs`.
+//! Decides which tasks a service needs next. `replicated.rs`, `global.rs` and `jobs.rs` each plan the tasks
+//! for one kind of service. `cron.rs` decides when a scheduled service runs. The code that all modes share is
+//! in `slot.rs`.
 
 mod cron;
 mod global;

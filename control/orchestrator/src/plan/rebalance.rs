@@ -1,7 +1,9 @@
-//! Implements the label `skep.rebalance`, which evens out a service's running tasks after a node has joined or come back. Decides when
-//! the spread is uneven enough for a move, and how long to pause after a failed move.
+//! Implements the label `skep.rebalance`, which evens out a service's running tasks after a node has joined
+//! or come back. Decides when the spread is uneven enough for a move, and how long to pause after a failed
+//! move.
 //!
-//! Only one task moves at a time, and the old task keeps running until the new task runs. Swarm never moves a running task.
+//! Only one task moves at a time, and the old task keeps running until the new task runs. Swarm never moves a
+//! running task.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +66,8 @@ pub fn rebalance<'a>(
     }
 }
 
-/// Whether the service may be rebalanced now. No update may be under way, and each slot must have exactly one running, current task.
+/// Whether the service may be rebalanced now. No update may be under way, and each slot must have exactly one
+/// running, current task.
 fn is_stable<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) -> bool {
     let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_settled = |task: &Task| {
@@ -101,7 +104,8 @@ struct Branch<'a> {
     max: Option<(usize, &'a str)>,
 }
 
-/// Finds a node that should give up a task. The node's branch must have at least two more tasks than another branch with free capacity.
+/// Finds a node that should give up a task. The node's branch must have at least two more tasks than another
+/// branch with free capacity.
 fn crowded_node<'a>(filters: &TaskFilters, nodes: &'a [NodeInfo]) -> Option<&'a str> {
     let mut branches: BTreeMap<Vec<&str>, (usize, bool)> = BTreeMap::new();
     for info in nodes {

@@ -1,6 +1,6 @@
-//! Applies a service's restart policy. Decides whether an ended task is replaced (`--restart-condition`, `--restart-max-attempts`,
-//! `--restart-window`), and after what delay (`--restart-delay`). Also decides when tasks leave a node that is down or drained. A new
-//! task waits until the old task has stopped.
+//! Applies a service's restart policy. Decides whether an ended task is replaced (`--restart-condition`,
+//! `--restart-max-attempts`, `--restart-window`), and after what delay (`--restart-delay`). Also decides when
+//! tasks leave a node that is down or drained. A new task waits until the old task has stopped.
 //!
 //! In Swarm: swarmkit manager/orchestrator/restart/restart.go.
 
@@ -34,10 +34,12 @@ pub fn is_lost(node: Option<&Node>) -> bool {
     node.is_none_or(|n| n.state() == NodeState::Down || n.spec.availability() == Availability::Drain)
 }
 
-/// Whether the restart policy allows replacing `task`, the newest task in `slot`. A completed job task is never replaced.
+/// Whether the restart policy allows replacing `task`, the newest task in `slot`. A completed job task is
+/// never replaced.
 ///
-/// The limit on attempts applies only to tasks that ended by themselves. It does not apply if the node was drained, down or removed.
-/// Attempts are counted from the slot's history, separately for each version of the spec and each run of a job.
+/// The limit on attempts applies only to tasks that ended by themselves. It does not apply if the node was
+/// drained, down or removed. Attempts are counted from the slot's history, separately for each version of the
+/// spec and each run of a job.
 pub fn should_restart(task: &Task, slot: &[&Task]) -> bool {
     let policy = task.spec.restart.as_ref();
     let completed = task.status.state == TaskState::Complete as i32;
@@ -61,13 +63,15 @@ pub fn should_restart(task: &Task, slot: &[&Task]) -> bool {
     (restarted.count() as u64) < max_attempts
 }
 
-/// Whether `task` counts as an earlier restart attempt for `other`. For that, `task` must have failed with the same spec and job run.
+/// Whether `task` counts as an earlier restart attempt for `other`. For that, `task` must have failed with
+/// the same spec and job run.
 pub fn is_attempt(task: &Task, other: &Task) -> bool {
     let is_same = task.spec_version == other.spec_version && task.job_iteration == other.job_iteration;
     is_same && is_counted(task)
 }
 
-/// Whether the task has failed in a way that uses up an attempt. Failures in the start-up period of an imported service do not.
+/// Whether the task has failed in a way that uses up an attempt. Failures in the start-up period of an
+/// imported service do not.
 fn is_counted(task: &Task) -> bool {
     task.failed_at != 0 && task.failed_at >= task.startup_until
 }
@@ -81,22 +85,24 @@ pub fn start_not_before(round: &Round, task: &Task, reason: ReplaceReason) -> Ti
     }
 }
 
-/// Whether the task ended while it was still waiting for its own restart delay, for example because its image is missing. Its
-/// replacement is created only after that delay. Otherwise the slot would be retried without any pause.
+/// Whether the task ended while it was still waiting for its own restart delay, for example because its image
+/// is missing. Its replacement is created only after that delay. Otherwise the slot would be retried without
+/// any pause.
 pub fn is_delayed(round: &Round, task: &Task, reason: ReplaceReason) -> bool {
     reason == ReplaceReason::Ended
         && task.desired_state == TaskState::Ready as i32
         && task.start_not_before > round.now
 }
 
-/// Whether an old task of the slot may still be running on a reachable node. A new task must wait until the old task has stopped.
+/// Whether an old task of the slot may still be running on a reachable node. A new task must wait until the
+/// old task has stopped.
 pub fn is_blocked(round: &Round, slot: &[&Task]) -> bool {
     slot.iter()
         .any(|t| !is_wanted(t) && !has_ended(t) && is_assigned(t) && round.state.may_run(&t.node_id))
 }
 
-/// Starts each READY task once its restart delay is over and its predecessor has stopped. The task's desired state becomes RUNNING, or
-/// COMPLETE for a job.
+/// Starts each READY task once its restart delay is over and its predecessor has stopped. The task's desired
+/// state becomes RUNNING, or COMPLETE for a job.
 pub fn start_waiting<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
     for (service_id, slot) in services.slots() {
         round.service_id = service_id;

@@ -1,4 +1,5 @@
-//! The data that all planners share in one planning round: the tasks of each service, and the plan that is being built.
+//! The data that all planners share in one planning round: the tasks of each service, and the plan that is
+//! being built.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +17,16 @@ pub struct Plan {
     pub steps: Vec<TaskStep>,
     /// The new lists of owners and observers for each floating IP whose ranking has changed.
     pub ranks: Vec<IngressRank>,
-    /// The time at which the leader must plan again even if the state does not change. For example, this is when a restart delay ends,
-    /// or when the address of a lost task becomes free.
+    /// The time at which the leader must plan again even if the state does not change. For example, this is
+    /// when a restart delay ends, or when the address of a lost task becomes free.
     pub wake_at: Option<Timestamp>,
     /// The time at which each service must be planned again. Services that need no wake-up are absent.
     pub(super) wakeups: BTreeMap<String, Timestamp>,
 }
 
 impl Plan {
-    /// The changes to propose through Raft, or an empty list if nothing is left to do. The rankings of floating IPs come first,
-    /// so that a drained node loses its floating IPs before its tasks.
+    /// The changes to propose through Raft, or an empty list if nothing is left to do. The rankings of
+    /// floating IPs come first, so that a drained node loses its floating IPs before its tasks.
     pub fn changes(&self) -> Vec<Change> {
         let ranks = (!self.ranks.is_empty()).then(|| {
             Change::RankFloatingIps(RankFloatingIps {
@@ -66,9 +67,11 @@ pub struct Round<'a, 'n> {
     pub plan: Plan,
     /// The ids of tasks that this round's plan already changes. Their records in `state` are out of date.
     pub touched: BTreeSet<&'a str>,
-    /// The id of the service that is being planned. It is empty while a planner works on all services at once.
+    /// The id of the service that is being planned. It is empty while a planner works on all services at
+    /// once.
     pub service_id: &'a str,
-    /// The iteration number of the run that is being planned. It is set only if the service has several runs at a time.
+    /// The iteration number of the run that is being planned. It is set only if the service has several runs
+    /// at a time.
     pub job_iteration: Option<u64>,
 }
 

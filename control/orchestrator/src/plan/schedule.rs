@@ -1,6 +1,7 @@
-//! Finds a node for every pending task. `scheduler/filter.rs` decides which nodes can take the task ("no suitable node").
-//! `scheduler/decision_tree.rs` picks one of those nodes. `scheduler/node_info.rs` counts the resources that a node has left.
-//! In the common case, `fast_path_nodes` first narrows the choice to the least loaded nodes, which `scheduler/loads.rs` keeps in order.
+//! Finds a node for every pending task. `scheduler/filter.rs` decides which nodes can take the task ("no
+//! suitable node"). `scheduler/decision_tree.rs` picks one of those nodes. `scheduler/node_info.rs` counts
+//! the resources that a node has left. In the common case, `fast_path_nodes` first narrows the choice to the
+//! least loaded nodes, which `scheduler/loads.rs` keeps in order.
 //!
 //! In Swarm: swarmkit manager/scheduler.
 
@@ -60,8 +61,9 @@ pub(super) fn schedule<'a>(
     }
 }
 
-/// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest group comes first.
-/// Tasks with data on different nodes, or with different volumes, may fit different nodes, and are in different groups.
+/// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest
+/// group comes first. Tasks with data on different nodes, or with different volumes, may fit different nodes,
+/// and are in different groups.
 fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>> {
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     let mut numbers = BTreeMap::new();
@@ -90,7 +92,9 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
     groups
 }
 
-/// Fast path: tries to find nodes for `count` tasks without scanning all nodes. A node with no tasks and no failures of the service outranks all others, but only until it gets a task. So the least loaded of these nodes get one task each.
+/// Fast path: tries to find nodes for `count` tasks without scanning all nodes. A node with no tasks and no
+/// failures of the service outranks all others, but only until it gets a task. So the least loaded of these
+/// nodes get one task each.
 fn fast_path_nodes<'a>(
     state: &'a ClusterState,
     filters: &TaskFilters,
@@ -113,7 +117,8 @@ fn fast_path_nodes<'a>(
     (infos.len() == count).then_some(infos)
 }
 
-/// Assigns each task in turn to the best node. The nodes are sorted only once, because an assignment changes only one node's rank.
+/// Assigns each task in turn to the best node. The nodes are sorted only once, because an assignment changes
+/// only one node's rank.
 fn schedule_unpinned<'a>(
     round: &mut Round<'a, '_>,
     filters: &TaskFilters,
@@ -191,7 +196,9 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
     }
 }
 
-/// Whether the task would start immediately, next to a predecessor that has not stopped yet. This happens when a node returns with the old task still running, or when a stack is redeployed right after its removal. A READY task already waits (`restart.rs`).
+/// Whether the task would start immediately, next to a predecessor that has not stopped yet. This happens
+/// when a node returns with the old task still running, or when a stack is redeployed right after its
+/// removal. A READY task already waits (`restart.rs`).
 fn would_share_data(state: &ClusterState, task: &Task, node_id: &str) -> bool {
     let is_predecessor = |old: &Task| {
         let is_same_slot = old.slot == task.slot && old.service.name == task.service.name;

@@ -1,4 +1,5 @@
-//! Speeds up planning. A service is skipped if it needed no work last time, and neither the service nor its nodes have changed.
+//! Speeds up planning. A service is skipped if it needed no work last time, and neither the service nor its
+//! nodes have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,12 +28,14 @@ pub enum DirtyServices<'a> {
 }
 
 impl SkipCache {
-    /// Computes the node loads for the state that is planned next. Without this call, both the plan and [`SkipCache::begin`] compute them.
+    /// Computes the node loads for the state that is planned next. Without this call, both the plan and
+    /// [`SkipCache::begin`] compute them.
     pub fn prepare(&mut self, state: &ClusterState) {
         self.loads = self.loads.updated(state);
     }
 
-    /// Records that `plan` was made from `state`. Services without a step in the plan are skipped from now on. Skipping cannot wait for an empty plan, because a busy swarm never has one.
+    /// Records that `plan` was made from `state`. Services without a step in the plan are skipped from now
+    /// on. Skipping cannot wait for an empty plan, because a busy swarm never has one.
     pub fn record(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         self.loads = self.loads.updated(&state);
         let actions = || plan.steps.iter().filter_map(|step| step.action.as_ref());
@@ -50,8 +53,8 @@ impl SkipCache {
         self.state = Some(state);
     }
 
-    /// Whether a node may still be overbooked after this step. `constraint_enforcer.rs` adds up a node's reservations only after a change of the
-    /// nodes, and leaves out the tasks that the same round starts.
+    /// Whether a node may still be overbooked after this step. `constraint_enforcer.rs` adds up a node's
+    /// reservations only after a change of the nodes, and leaves out the tasks that the same round starts.
     fn needs_recount(&self, state: &ClusterState, action: &TaskAction) -> bool {
         let has_changed = |node: &Arc<Node>| {
             let before = self.state.as_ref().and_then(|before| before.nodes.get(&node.id));
@@ -116,7 +119,8 @@ impl SkipCache {
                     .map(|service| service.id.as_str()),
             );
         }
-        // Services with `skep.rebalance` are never skipped, because they depend on the resources that other services leave free.
+        // Services with `skep.rebalance` are never skipped, because they depend on the resources that other
+        // services leave free.
         services.extend(
             state
                 .services

@@ -1,4 +1,6 @@
-//! Operations on one slot. For a global service, each node is a slot. This module decides which task is the slot's current task, and whether that task stays, is replaced or has finished. All service modes and updates create and remove tasks through this module.
+//! Operations on one slot. For a global service, each node is a slot. This module decides which task is the
+//! slot's current task, and whether that task stays, is replaced or has finished. All service modes and
+//! updates create and remove tasks through this module.
 
 use skep_model::*;
 
@@ -14,7 +16,8 @@ pub enum SlotState<'a> {
     Kept(&'a Task),
     /// The current task must stop, and a new task replaces it.
     Replaced(&'a Task, ReplaceReason),
-    /// The task has ended, and its restart policy does not allow a replacement. The task keeps the slot until the service changes.
+    /// The task has ended, and its restart policy does not allow a replacement. The task keeps the slot until
+    /// the service changes.
     Finished(&'a Task),
     /// All tasks in the slot are old and no longer wanted.
     Vacant,
@@ -44,7 +47,8 @@ pub fn slot_state<'a>(round: &Round<'a, '_>, service: &Service, slot: &[&'a Task
     }
 }
 
-/// Picks the slot's main task among those that should run. Prefers an up-to-date task, then a healthy running task, then the newest.
+/// Picks the slot's main task among those that should run. Prefers an up-to-date task, then a healthy running
+/// task, then the newest.
 fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&'a Task> {
     let wanted = || slot.iter().copied().filter(|t| is_wanted(t));
     if wanted().count() < 2 {
@@ -61,7 +65,8 @@ fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Opti
         .or_else(|| wanted().next_back())
 }
 
-/// Shuts down all tasks in the slot except `current`. A healthy running task is kept until `current` is running and healthy too.
+/// Shuts down all tasks in the slot except `current`. A healthy running task is kept until `current` is
+/// running and healthy too.
 pub fn shut_down_others<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], current: &Task) {
     for task in slot.iter().filter(|t| is_wanted(t) && t.id != current.id) {
         if serves(round, current) || !serves(round, task) {
@@ -93,7 +98,8 @@ pub fn shut_down<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
     }
 }
 
-/// Shuts `task` down and creates its successor. If `by_update` is set, the current update monitors the successor.
+/// Shuts `task` down and creates its successor. If `by_update` is set, the current update monitors the
+/// successor.
 pub fn replace<'a>(
     round: &mut Round<'a, '_>,
     service: &Service,
@@ -121,7 +127,8 @@ pub fn replace<'a>(
     });
 }
 
-/// Builds the step that creates a task in a slot or on a node. If `waits` is set, the task is prepared but not started yet.
+/// Builds the step that creates a task in a slot or on a node. If `waits` is set, the task is prepared but
+/// not started yet.
 pub fn new_task(service: &Service, key: SlotKey, waits: bool) -> CreateTask {
     let desired = if waits {
         TaskState::Ready
@@ -141,7 +148,8 @@ pub fn new_task(service: &Service, key: SlotKey, waits: bool) -> CreateTask {
     }
 }
 
-/// Creates a task in a vacant slot. `slot` lists the old tasks there. If `by_update` is set, the update monitors the new task.
+/// Creates a task in a vacant slot. `slot` lists the old tasks there. If `by_update` is set, the update
+/// monitors the new task.
 pub fn fill(round: &mut Round, service: &Service, slot: &[&Task], key: SlotKey, by_update: bool) {
     let task = new_task(service, key, restart::is_blocked(round, slot));
     round.create(CreateTask { by_update, ..task });

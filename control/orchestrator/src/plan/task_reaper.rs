@@ -1,5 +1,6 @@
-//! Deletes old tasks, so that `docker service ps` shows only a limited history for each slot (`--task-history-limit`). Also marks
-//! tasks as orphaned if their node has been down for longer than `LOST_QUARANTINE_PERIOD` (`quarantine.rs`).
+//! Deletes old tasks, so that `docker service ps` shows only a limited history for each slot
+//! (`--task-history-limit`). Also marks tasks as orphaned if their node has been down for longer than
+//! `LOST_QUARANTINE_PERIOD` (`quarantine.rs`).
 //!
 //! In Swarm: swarmkit manager/orchestrator/taskreaper/task_reaper.go.
 
@@ -30,8 +31,9 @@ pub fn reap<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
     orphan_lost_tasks(round, services);
 }
 
-/// The number of tasks that a slot keeps, including the live task. `None` means no limit. If restart attempts are limited, the slot
-/// keeps one old task for each allowed attempt, because attempts are counted from the history.
+/// The number of tasks that a slot keeps, including the live task. `None` means no limit. If restart attempts
+/// are limited, the slot keeps one old task for each allowed attempt, because attempts are counted from the
+/// history.
 fn history_limit(limit: i64, service: Option<&Service>) -> Option<usize> {
     match service.map_or(0, max_attempts) {
         0 => usize::try_from(limit).ok(),
@@ -44,8 +46,9 @@ fn max_attempts(service: &Service) -> u64 {
     policy.map_or(0, |p| p.max_attempts)
 }
 
-/// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or is on a node that is
-/// down. If that node comes back, the node's first assignments tell it to stop the container.
+/// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or
+/// is on a node that is down. If that node comes back, the node's first assignments tell it to stop the
+/// container.
 fn delete_removed(round: &mut Round, slot: &[&Task]) {
     for task in slot
         .iter()
@@ -67,7 +70,9 @@ fn active_update(service: &Service) -> u64 {
     }
 }
 
-/// Deletes the oldest tasks of a slot until `retain` tasks are left. The newest task always stays. Tasks of the running update stay too, because they record the update's result. If N restart attempts are allowed, the last N failed attempts also stay.
+/// Deletes the oldest tasks of a slot until `retain` tasks are left. The newest task always stays. Tasks of
+/// the running update stay too, because they record the update's result. If N restart attempts are allowed,
+/// the last N failed attempts also stay.
 fn prune_history<'a>(
     round: &mut Round<'a, '_>,
     slot: &[&'a Task],
@@ -93,7 +98,8 @@ fn prune_history<'a>(
             return;
         }
         let is_new = update != 0 && update == task.update;
-        // A completed job task normally still counts as wanted. It may be removed if it belongs to an earlier run of the job.
+        // A completed job task normally still counts as wanted. It may be removed if it belongs to an earlier
+        // run of the job.
         let is_done = is_completed(task) && task.job_iteration != service.job.map(|job| job.iteration);
         let past = is_done || !is_wanted(task) && (has_ended(task) || !is_assigned(task));
         if is_new || !past || task.desired_state >= TaskState::Remove as i32 {

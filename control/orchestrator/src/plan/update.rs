@@ -1,14 +1,21 @@
-//! Updates a service. Decides how many tasks are replaced at a time (`--update-parallelism`), and how long to wait between batches
-//! (`--update-delay`). `update/outcome.rs` handles failures, pause and rollback. `update/order.rs` handles `--update-order`.
+//! Updates a service. Decides how many tasks are replaced at a time (`--update-parallelism`), and how long to
+//! wait between batches (`--update-delay`). `update/outcome.rs` handles failures, pause and rollback.
+//! `update/order.rs` handles `--update-order`.
 //!
 //! In Swarm: swarmkit manager/orchestrator/update/updater.go.
 //!
-//! For a global service, each node counts as a slot. The planner is stateless between rounds. Instead, each task records which update created it, when it ran and how it ended. The service records when the update began and how many slots needed a new task.
+//! For a global service, each node counts as a slot. The planner is stateless between rounds. Instead, each
+//! task records which update created it, when it ran and how it ended. The service records when the update
+//! began and how many slots needed a new task.
 //!
 //! Updates follow these rules, which `tests/updates.rs` tries to break:
-//! - The first task that a slot gets during an update is its *new task*. The update, the restart policy or a drain may create it. If that task's node is lost within the monitor time, the slot's next task becomes the new task.
-//! - While `parallelism` slots are waiting for their new task to run or fail, the update does not empty another slot.
-//! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the monitor time.
+//! - The first task that a slot gets during an update is its *new task*. The update, the restart policy or a
+//!   drain may create it. If that task's node is lost within the monitor time, the slot's next task becomes
+//!   the new task.
+//! - While `parallelism` slots are waiting for their new task to run or fail, the update does not empty
+//!   another slot.
+//! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the
+//!   monitor time.
 //! - The update is complete when the monitor time has passed for every new task.
 
 mod order;
@@ -25,15 +32,17 @@ use crate::rollout;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
 
-/// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the delay plus this margin.
+/// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the
+/// delay plus this margin.
 const MONITOR_MARGIN: Nanos = 1_000_000_000;
 
-/// With `start-first`, the update waits at most this long for an old task to end before it replaces the next task. The update waits
-/// because the tables of published ports have room for only one draining task. A second draining task would lose its recent
-/// connections.
+/// With `start-first`, the update waits at most this long for an old task to end before it replaces the next
+/// task. The update waits because the tables of published ports have room for only one draining task. A
+/// second draining task would lose its recent connections.
 const MAX_DRAIN_WAIT: Nanos = 5_000_000_000;
 
-/// The state of a service's update during one planning round. The planner builds this struct even if no update is under way.
+/// The state of a service's update during one planning round. The planner builds this struct even if no
+/// update is under way.
 pub struct Update<'a> {
     service: &'a Service,
     config: UpdateConfig,
@@ -43,21 +52,23 @@ pub struct Update<'a> {
     total_slots: u64,
     /// The tasks that were created as part of this update.
     new_tasks: Vec<&'a Task>,
-    /// The current tasks of the slots that still need a new task. Slots without a running task come first, because replacing them
-    /// causes no downtime.
+    /// The current tasks of the slots that still need a new task. Slots without a running task come first,
+    /// because replacing them causes no downtime.
     outdated: Vec<&'a Task>,
     /// New tasks that have not run yet.
     waiting: Vec<&'a Task>,
     /// With `start-first`, the old tasks that were replaced and have not ended yet.
     draining: Vec<&'a Task>,
-    /// The number of slots whose task is being replaced now. These slots count against `--update-parallelism`.
+    /// The number of slots whose task is being replaced now. These slots count against
+    /// `--update-parallelism`.
     in_flight: usize,
     /// The ids of the outdated tasks that are replaced in this round.
     batch: BTreeSet<&'a str>,
 }
 
 impl<'a> Update<'a> {
-    /// Reads the update's progress from the service and its tasks. `states` lists the slots or nodes that take part in the update.
+    /// Reads the update's progress from the service and its tasks. `states` lists the slots or nodes that
+    /// take part in the update.
     pub fn new(
         round: &Round<'a, '_>,
         service: &'a Service,
@@ -104,8 +115,8 @@ impl<'a> Update<'a> {
         update
     }
 
-    /// Whether an update may make progress. A paused update resumes only when the spec changes again. A completed update does not
-    /// retry the slots that it gave up.
+    /// Whether an update may make progress. A paused update resumes only when the spec changes again. A
+    /// completed update does not retry the slots that it gave up.
     fn may_proceed(&self) -> bool {
         let state = self.service.update_status.as_ref().map_or("", |s| &s.state);
         matches!(state, "" | "updating" | "rollback_started")
@@ -115,8 +126,9 @@ impl<'a> Update<'a> {
         self.number != 0 && task.update == self.number
     }
 
-    /// Whether this update still has to create a task in the slot. That includes a slot that lost its new task within the monitor
-    /// time. `task` is the slot's current task, or the slot's newest task if the slot is vacant.
+    /// Whether this update still has to create a task in the slot. That includes a slot that lost its new
+    /// task within the monitor time. `task` is the slot's current task, or the slot's newest task if the slot
+    /// is vacant.
     pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
         if !self.may_proceed() {
             return false;
@@ -130,7 +142,8 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Whether a task of this update had to stop before its monitor time was over, although the task had not failed.
+    /// Whether a task of this update had to stop before its monitor time was over, although the task had not
+    /// failed.
     fn is_lost(&self, round: &Round, new: &Task) -> bool {
         let left_at = match restart::replace_reason(round, new) {
             _ if !is_wanted(new) => new.stop_requested_at,
@@ -141,9 +154,9 @@ impl<'a> Update<'a> {
         new.failed_at == 0 && (new.ran_at == 0 || left_at < watched_until)
     }
 
-    /// Begins an update if the service needs one. Returns true if the update has failed and is now paused or rolled back. In that case
-    /// the service has changed, so its tasks are planned in the next round. Call this before creating any task, so that new tasks
-    /// count as part of the update.
+    /// Begins an update if the service needs one. Returns true if the update has failed and is now paused or
+    /// rolled back. In that case the service has changed, so its tasks are planned in the next round. Call
+    /// this before creating any task, so that new tasks count as part of the update.
     pub fn begin_or_abort(&mut self, round: &mut Round<'a, '_>) -> bool {
         if !self.may_proceed() || self.number == 0 && self.outdated.is_empty() {
             return false;
@@ -170,7 +183,8 @@ impl<'a> Update<'a> {
         false
     }
 
-    /// Returns the slots in which `--update-delay` has not passed yet. The delay begins when the slot's new task first runs or fails.
+    /// Returns the slots in which `--update-delay` has not passed yet. The delay begins when the slot's new
+    /// task first runs or fails.
     fn delayed_slots(&self, round: &mut Round) -> Vec<SlotKey<'a>> {
         let mut delayed = Vec::new();
         for task in &self.new_tasks {
@@ -197,7 +211,8 @@ impl<'a> Update<'a> {
         draining
     }
 
-    /// Creates a task in a vacant slot. If the update has not replaced this slot yet, the update monitors the created task.
+    /// Creates a task in a vacant slot. If the update has not replaced this slot yet, the update monitors the
+    /// created task.
     pub fn fill(&self, round: &mut Round, slot: &[&Task], key: SlotKey) {
         let by_update = slot.last().is_some_and(|last| self.is_due(round, slot, last));
         slot::fill(round, self.service, slot, key, by_update);
@@ -245,15 +260,17 @@ impl<'a> Update<'a> {
     }
 }
 
-/// Whether an update has stopped the slot's old task, and the slot is still waiting for a task to come up. An earlier update counts
-/// too. Also true if an updated task was lost with its node, and `task` replaces that task.
+/// Whether an update has stopped the slot's old task, and the slot is still waiting for a task to come up. An
+/// earlier update counts too. Also true if an updated task was lost with its node, and `task` replaces that
+/// task.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
     settled_at(task) == 0 && newest.is_some_and(|t| settled_at(t) == 0)
 }
 
-/// The time at which the task first ran. If the task failed without running, this is the time of the failure. From the returned time
-/// on, the update counts the task's slot as replaced. Returns 0 if the task has neither run nor failed.
+/// The time at which the task first ran. If the task failed without running, this is the time of the failure.
+/// From the returned time on, the update counts the task's slot as replaced. Returns 0 if the task has
+/// neither run nor failed.
 fn settled_at(task: &Task) -> Timestamp {
     if task.ran_at != 0 {
         task.ran_at

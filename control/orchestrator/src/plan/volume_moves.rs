@@ -1,4 +1,5 @@
-//! Drives each volume move through its phases, and decides when a move fails. `apply/volume_moves.rs` stores the steps, and `agent/volume/src/moves/` does the work on the nodes.
+//! Drives each volume move through its phases, and decides when a move fails. `apply/volume_moves.rs` stores
+//! the steps, and `agent/volume/src/moves/` does the work on the nodes.
 //!
 //! | phase | what happens | ends when |
 //! |---|---|---|
@@ -11,7 +12,9 @@
 //!
 //! A failover begins in the phase `sending`, in which the target unpacks its standby data.
 //!
-//! The planner is stateless, so a new leader continues from the stored phase. This module also stops the tasks for a restore, replaces tasks whose data has left their node, and starts the recovery of volumes that have disappeared.
+//! The planner is stateless, so a new leader continues from the stored phase. This module also stops the
+//! tasks for a restore, replaces tasks whose data has left their node, and starts the recovery of volumes
+//! that have disappeared.
 
 use skep_model::*;
 
@@ -95,7 +98,8 @@ fn next_phase(state: &ClusterState, volume_move: &VolumeMove) -> Option<MovePhas
     is_over.then_some(next)
 }
 
-/// Whether this move is first in its source's queue. A source sends one move at a time, so that each final pass has the disk and the network to itself.
+/// Whether this move is first in its source's queue. A source sends one move at a time, so that each final
+/// pass has the disk and the network to itself.
 fn is_first_in_queue(state: &ClusterState, volume_move: &VolumeMove) -> bool {
     let all = state.volume_moves.values();
     let open = all.filter(|other| other.from == volume_move.from && !other.phase().is_decided());
@@ -152,7 +156,8 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
         .or_else(|| group.unschedulable_reason(to, &[]))
 }
 
-/// Replaces each task that uses the volumes, whatever its restart policy says. A job that started just before the phase may finish.
+/// Replaces each task that uses the volumes, whatever its restart policy says. A job that started just before
+/// the phase may finish.
 fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [String]) {
     let state = round.state;
     for task in local::live_users(state, node_id, names)

@@ -1,18 +1,21 @@
-//! Picks the best of the nodes that can take a task. The node with the fewest recent failures wins. Ties go to the node with the
-//! fewest tasks of the service, then the fewest tasks overall. With `binpack`, full nodes are preferred.
+//! Picks the best of the nodes that can take a task. The node with the fewest recent failures wins. Ties go
+//! to the node with the fewest tasks of the service, then the fewest tasks overall. With `binpack`, full
+//! nodes are preferred.
 //!
-//! Placement preferences (`--placement-pref spread=...`) arrange the nodes in a tree. Tasks are spread evenly over the branches of
-//! each level, from the top down (swarmkit manager/scheduler/decision_tree.go).
+//! Placement preferences (`--placement-pref spread=...`) arrange the nodes in a tree. Tasks are spread evenly
+//! over the branches of each level, from the top down (swarmkit manager/scheduler/decision_tree.go).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// The sort key of a node. The node with the lowest rank gets the task. `fast_path_nodes` in `plan/schedule.rs` relies on this order.
+/// The sort key of a node. The node with the lowest rank gets the task. `fast_path_nodes` in
+/// `plan/schedule.rs` relies on this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeRank {
     /// Recent failures of the service on the node.
     pub penalty: usize,
-    /// If the service uses `binpack`, this is the unreserved share of the node's resources. For other services this is 0.
+    /// If the service uses `binpack`, this is the unreserved share of the node's resources. For other
+    /// services this is 0.
     pub free_share: u64,
     pub service_tasks: usize,
     pub tasks: usize,
@@ -20,8 +23,8 @@ pub struct NodeRank {
     pub index: usize,
 }
 
-/// The sort key of a branch. The list has one entry for each level on the path to the best node. Each entry is the number of the
-/// service's tasks at that level. If two lists are equal, the best node's rank decides.
+/// The sort key of a branch. The list has one entry for each level on the path to the best node. Each entry
+/// is the number of the service's tasks at that level. If two lists are equal, the best node's rank decides.
 type Rank = (Vec<usize>, NodeRank);
 
 #[derive(Debug, Default)]
@@ -36,7 +39,8 @@ pub struct DecisionTree {
 }
 
 impl DecisionTree {
-    /// Adds a node under the path `branches`. `tasks` counts the service's tasks on the node. `rank` is `None` if the node is full.
+    /// Adds a node under the path `branches`. `tasks` counts the service's tasks on the node. `rank` is
+    /// `None` if the node is full.
     pub fn add(&mut self, branches: &[&str], tasks: usize, rank: Option<NodeRank>) {
         self.tasks += tasks;
         let Some((first, rest)) = branches.split_first() else {
@@ -75,7 +79,8 @@ impl DecisionTree {
         Some((task_counts, rank))
     }
 
-    /// Picks the best node and calls the closure with that node's index. The closure returns the node's new rank, or `None` if the node is now full. This method returns false if all nodes are full.
+    /// Picks the best node and calls the closure with that node's index. The closure returns the node's new
+    /// rank, or `None` if the node is now full. This method returns false if all nodes are full.
     pub fn place(&mut self, place: &mut dyn FnMut(usize) -> Option<NodeRank>) -> bool {
         if let Some(Reverse(rank)) = self.nodes.pop() {
             self.nodes.extend(place(rank.index).map(Reverse));
@@ -106,7 +111,8 @@ mod tests {
         }
     }
 
-    /// Places `count` tasks on nodes with the given capacities. Returns the number of tasks that each node got.
+    /// Places `count` tasks on nodes with the given capacities. Returns the number of tasks that each node
+    /// got.
     fn placed(nodes: &[(&[&str], usize)], count: usize) -> Vec<usize> {
         let mut tree = DecisionTree::default();
         for (number, (branches, room)) in nodes.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Explains in full sentences why a node cannot take a task, and what the user can do about it. The rules come from `filter.rs`. Unlike
-//! the scheduler, which stops at the first reason, this file lists all reasons.
+//! Explains in full sentences why a node cannot take a task, and what the user can do about it. The rules
+//! come from `filter.rs`. Unlike the scheduler, which stops at the first reason, this file lists all reasons.
 
 use skep_model::*;
 
@@ -32,7 +32,8 @@ fn reason(text: impl Into<String>, remedy: impl Into<String>) -> Reason {
     }
 }
 
-/// Explains for each node whether it can take a pending task. Nodes with the fewest reasons come first, as they are easiest to fix.
+/// Explains for each node whether it can take a pending task. Nodes with the fewest reasons come first, as
+/// they are easiest to fix.
 pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<NodeExplanation> {
     let memory = FailureTracker::default();
     let failures = memory.by_version(now);

@@ -1,6 +1,7 @@
-//! Decides whether a node can take a task. The filters check connectivity, resources, plugins, platform, host ports, constraints,
-//! `--replicas-max-per-node` and local volumes. If no node passes, this file builds the error "no suitable node" with short reasons
-//! such as "insufficient resources". `explain.rs` gives longer explanations for each node.
+//! Decides whether a node can take a task. The filters check connectivity, resources, plugins, platform, host
+//! ports, constraints, `--replicas-max-per-node` and local volumes. If no node passes, this file builds the
+//! error "no suitable node" with short reasons such as "insufficient resources". `explain.rs` gives longer
+//! explanations for each node.
 //!
 //! In Swarm: swarmkit manager/scheduler/filter.go, pipeline.go.
 
@@ -72,8 +73,9 @@ impl Filter {
     }
 }
 
-/// Builds the error for a task that fits on no node. The most common reason comes first, as in Swarm. If a node reports that it cannot
-/// work, the error includes the node's message, so that the user need not look it up.
+/// Builds the error for a task that fits on no node. The most common reason comes first, as in Swarm. If a
+/// node reports that it cannot work, the error includes the node's message, so that the user need not look it
+/// up.
 pub fn explain<'a>(failed: &BTreeMap<Filter, usize>, nodes: impl IntoIterator<Item = &'a Node>) -> String {
     let text = reasons(failed);
     if !failed.contains_key(&Filter::Ready) {
@@ -101,7 +103,8 @@ pub struct TaskFilters<'a> {
     pub generic: &'a [GenericResource],
     /// Whether tasks are packed onto few nodes instead of being spread.
     pub packed: bool,
-    /// A representative of all tasks that are scheduled together. The filters give the same result for each of them.
+    /// A representative of all tasks that are scheduled together. The filters give the same result for each
+    /// of them.
     task: &'a Task,
     /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
     constraints: Option<Vec<Constraint>>,
@@ -142,9 +145,9 @@ impl<'a> TaskFilters<'a> {
         }
     }
 
-    /// Returns the only node on which the task may run, or `None` if the task is not pinned. A task of a global service is pinned to
-    /// its node. A task with local data is pinned to the node with that data, while that node is in the swarm. An imported task may
-    /// be pinned to its old node.
+    /// Returns the only node on which the task may run, or `None` if the task is not pinned. A task of a
+    /// global service is pinned to its node. A task with local data is pinned to the node with that data,
+    /// while that node is in the swarm. An imported task may be pinned to its old node.
     pub fn pinned_node(&self, task: &'a Task) -> Option<&'a str> {
         if task.preassigned {
             return Some(&task.node_id);
@@ -181,7 +184,8 @@ impl<'a> TaskFilters<'a> {
             .is_some_and(|p| !p.preferences.is_empty())
     }
 
-    /// Returns the node's value for each placement preference, in order. Skips preferences whose key is not a node property.
+    /// Returns the node's value for each placement preference, in order. Skips preferences whose key is not a
+    /// node property.
     pub fn branches<'n>(&self, node: &'n Node) -> Vec<&'n str> {
         let placement = self.task.spec.placement.as_ref();
         let preferences = placement.map_or(&[][..], |p| &p.preferences).iter();
@@ -241,7 +245,8 @@ impl<'a> TaskFilters<'a> {
         }
     }
 
-    /// Whether the node has the resources that the task reserves. A task that reserves nothing fits even on an overbooked node.
+    /// Whether the node has the resources that the task reserves. A task that reserves nothing fits even on
+    /// an overbooked node.
     fn has_resources(&self, info: &NodeInfo) -> bool {
         let (nano_cpus, memory) = reserved(&self.task.spec);
         (nano_cpus == 0 || nano_cpus <= info.nano_cpus)
@@ -250,8 +255,9 @@ impl<'a> TaskFilters<'a> {
     }
 }
 
-/// Whether the node has the task's volume drivers and log driver. Built-in drivers always pass. If the node reports no volume plugins
-/// at all, every volume driver passes. If it reports no log plugins, every log driver passes.
+/// Whether the node has the task's volume drivers and log driver. Built-in drivers always pass. If the node
+/// reports no volume plugins at all, every volume driver passes. If it reports no log plugins, every log
+/// driver passes.
 fn has_plugins(node: &Node, task: &Task) -> bool {
     let plugins = node.description.as_ref().map_or(&[][..], |d| &d.plugins);
     let has = |kind: &str, name: &str| {
@@ -282,7 +288,8 @@ fn fits_platform(node: &Node, platforms: &[Platform]) -> bool {
 mod tests {
     use super::*;
 
-    /// Docker names a node's architecture as the kernel does. The `docker` CLI takes the platforms from the image's manifest.
+    /// Docker names a node's architecture as the kernel does. The `docker` CLI takes the platforms from the
+    /// image's manifest.
     #[test]
     fn a_mixed_swarm_places_tasks_by_the_platforms_of_the_image() {
         let linux = |architecture: &&str| Platform {

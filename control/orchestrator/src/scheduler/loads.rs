@@ -1,4 +1,5 @@
-//! Caches the load of every node (`node_info.rs`) between planning rounds, and orders the nodes by their number of tasks.
+//! Caches the load of every node (`node_info.rs`) between planning rounds, and orders the nodes by their
+//! number of tasks.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,8 @@ use crate::shared_map::{Key, Prefix, SharedMap};
 use crate::state::*;
 use crate::volume_data::local::is_live;
 
-/// The loads of all nodes in one state. Methods that take a state must be given that same state. Cloning takes constant time.
+/// The loads of all nodes in one state. Methods that take a state must be given that same state. Cloning
+/// takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct Loads {
     nodes: Records<Node>,
@@ -26,7 +28,8 @@ impl Key for (usize, String) {
 }
 
 impl Loads {
-    /// The loads in a later state. Reads only the tasks that have changed, and the tasks of nodes that have changed.
+    /// The loads in a later state. Reads only the tasks that have changed, and the tasks of nodes that have
+    /// changed.
     pub fn updated(&self, state: &ClusterState) -> Loads {
         let mut next = Loads {
             nodes: state.nodes.clone(),
@@ -94,7 +97,8 @@ impl Loads {
     }
 }
 
-/// Whether two versions of a task are the same for [`NodeInfo::add`]. Most changes of a task only change its status.
+/// Whether two versions of a task are the same for [`NodeInfo::add`]. Most changes of a task only change its
+/// status.
 fn has_same_load(old: &Task, new: &Task) -> bool {
     (&old.node_id, &old.service_id, &old.generic, &old.ports)
         == (&new.node_id, &new.service_id, &new.generic, &new.ports)

@@ -1,5 +1,5 @@
-//! Counts the CPUs, memory, generic resources and host ports that a node has left. Also counts the node's tasks, so that new tasks can
-//! be spread evenly. A task that is about to stop still keeps its reservations.
+//! Counts the CPUs, memory, generic resources and host ports that a node has left. Also counts the node's
+//! tasks, so that new tasks can be spread evenly. A task that is about to stop still keeps its reservations.
 //!
 //! In Swarm: swarmkit manager/scheduler/nodeinfo.go.
 
@@ -68,7 +68,8 @@ impl<'a> NodeInfo<'a> {
         Some(info)
     }
 
-    /// Adds a task to the node's totals. A stopping task still holds its reservations and ports, but is not counted for spreading.
+    /// Adds a task to the node's totals. A stopping task still holds its reservations and ports, but is not
+    /// counted for spreading.
     pub fn add(&mut self, task: &Task, generic: &[GenericResource]) {
         let load = Arc::make_mut(&mut self.load);
         let (nano_cpus, memory) = reserved(&task.spec);
@@ -83,7 +84,8 @@ impl<'a> NodeInfo<'a> {
         }
     }
 
-    /// Undoes [`NodeInfo::add`]. Returns false if the result cannot be derived from the totals, for example because another task may have the same port. The node's load must then be recomputed.
+    /// Undoes [`NodeInfo::add`]. Returns false if the result cannot be derived from the totals, for example
+    /// because another task may have the same port. The node's load must then be recomputed.
     pub(super) fn subtract(&mut self, task: &Task) -> bool {
         let is_saturated = [self.nano_cpus, self.memory].contains(&i64::MIN);
         if is_saturated || !task.generic.is_empty() || host_ports(task).next().is_some() {
@@ -108,7 +110,8 @@ impl<'a> NodeInfo<'a> {
         self.by_service.get(service_id).copied().unwrap_or(0)
     }
 
-    /// Measures how empty the node is: the sum of its unreserved share of CPUs and its unreserved share of memory, in millionths.
+    /// Measures how empty the node is: the sum of its unreserved share of CPUs and its unreserved share of
+    /// memory, in millionths.
     pub fn free_share(&self) -> u64 {
         let description = self.node.description.as_ref();
         let share = |left: i64, all: i64| {

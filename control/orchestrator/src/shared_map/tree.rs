@@ -1,15 +1,18 @@
-//! The B-tree inside a `SharedMap`. A write copies the shared nodes on its path, and leaves all other nodes shared.
+//! The B-tree inside a `SharedMap`. A write copies the shared nodes on its path, and leaves all other nodes
+//! shared.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-/// A branch with more links is split. A write copies one branch for each level, so narrow branches make writes cheap.
+/// A branch with more links is split. A write copies one branch for each level, so narrow branches make
+/// writes cheap.
 const MAX_CHILDREN: usize = 16;
 
 /// The leading bytes of a key, as integers.
 pub type Prefix = (u64, u64);
 
-/// A map key. A search compares prefixes, which are contiguous in memory, and reads a key only if its prefix is equal.
+/// A map key. A search compares prefixes, which are contiguous in memory, and reads a key only if its prefix
+/// is equal.
 pub trait Key: Ord {
     /// A smaller key must not have a greater prefix. A key and its borrowed form must have the same prefix.
     fn prefix(&self) -> Prefix;
@@ -84,7 +87,8 @@ pub fn position<K: Borrow<Q>, V, Q: Ord + ?Sized>(links: &[Link<K, V>], prefix: 
     first + links[first..].iter().take_while(is_before).count()
 }
 
-/// Adds an entry, and returns the replaced entry with the same key. The caller must split `links` if it has grown too long.
+/// Adds an entry, and returns the replaced entry with the same key. The caller must split `links` if it has
+/// grown too long.
 pub fn insert<K: Ord + Clone, V: Clone>(
     links: &mut Vec<Link<K, V>>,
     entry: Link<K, V>,

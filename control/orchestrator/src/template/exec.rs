@@ -1,12 +1,13 @@
-//! Expands a parsed template. Limits the number of steps and the size of the output ("the template does not come to an end"). Reports
-//! missing fields and labels, with errors such as "map has no entry for key".
+//! Expands a parsed template. Limits the number of steps and the size of the output ("the template does not
+//! come to an end"). Reports missing fields and labels, with errors such as "map has no entry for key".
 
 use super::functions::{PayloadFunctions, call};
 use super::lex::TemplateError;
 use super::parse::{Command, Node, Operand, Pipeline, Term};
 use super::value::{MAX_OUTPUT, Value};
 
-/// The maximum number of syntax tree nodes that one expansion visits. The limit is needed because managers expand user-supplied templates.
+/// The maximum number of syntax tree nodes that one expansion visits. The limit is needed because managers
+/// expand user-supplied templates.
 const MAX_STEPS: usize = 20_000;
 /// The maximum total size of all values in one expansion, in bytes. This bounds memory use and copying time.
 const MAX_COPIED: usize = 8 * MAX_OUTPUT;
@@ -223,7 +224,8 @@ impl Executor<'_> {
         self.fields(operand, &value)
     }
 
-    /// Resolves the operand's fields, and counts the result against the size limits. Every operand and every function result passes through here.
+    /// Resolves the operand's fields, and counts the result against the size limits. Every operand and every
+    /// function result passes through here.
     fn fields(&mut self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
         let value = self.resolve_fields(operand, value)?;
         self.copied += value.size();

@@ -1,5 +1,6 @@
-//! The functions that templates can call: `join`, and Go's built-in functions such as `index`, `eq` and `printf`. Templates in secrets
-//! and configs can also call `secret`, `config` and `env`. The errors that begin with "error calling" come from this file.
+//! The functions that templates can call: `join`, and Go's built-in functions such as `index`, `eq` and
+//! `printf`. Templates in secrets and configs can also call `secret`, `config` and `env`. The errors that
+//! begin with "error calling" come from this file.
 //!
 //! In Go: text/template/funcs.go.
 
@@ -16,7 +17,8 @@ pub trait PayloadFunctions {
     fn secret(&self, target: &str) -> Result<String, String>;
     /// Returns the data of the config that the task mounts at `target`.
     fn config(&self, target: &str) -> Result<String, String>;
-    /// Returns the value of an environment variable as written in the service's spec, or an empty string if the variable is not set.
+    /// Returns the value of an environment variable as written in the service's spec, or an empty string if
+    /// the variable is not set.
     fn env(&self, name: &str) -> String;
 }
 
@@ -115,7 +117,8 @@ fn length(value: &Value) -> Result<i64, String> {
     }
 }
 
-/// Implements `index`. A missing key gives an empty string here, whereas field syntax (`.Name`) gives an error.
+/// Implements `index`. A missing key gives an empty string here, whereas field syntax (`.Name`) gives an
+/// error.
 fn index(arguments: &[Value]) -> Result<Value, String> {
     match arguments {
         [value] => Ok(value.clone()),
@@ -227,7 +230,8 @@ fn url_query(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string().replace("%20", "+")
 }
 
-/// Implements Go's `printf` for strings, numbers and booleans. Supports the flags `-` and `0`, a width, and a string precision.
+/// Implements Go's `printf` for strings, numbers and booleans. Supports the flags `-` and `0`, a width, and a
+/// string precision.
 fn printf(arguments: &[Value]) -> Result<String, String> {
     let Some((Value::Text(format), values)) = arguments.split_first() else {
         return Err("the first argument is no format".to_string());

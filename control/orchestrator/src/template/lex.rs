@@ -1,4 +1,5 @@
-//! Splits a template into plain text and actions (`{{...}}`), and splits each action into tokens. Reports invalid characters, numbers and quotes, with errors such as "unclosed action".
+//! Splits a template into plain text and actions (`{{...}}`), and splits each action into tokens. Reports
+//! invalid characters, numbers and quotes, with errors such as "unclosed action".
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Segment {
@@ -48,7 +49,8 @@ pub fn syntax_error(text: &str, at: usize, reason: impl Into<String>) -> Templat
     }
 }
 
-/// Splits the text into segments, and drops comments. `{{- ` trims white space before an action, and ` -}}` trims white space after it.
+/// Splits the text into segments, and drops comments. `{{- ` trims white space before an action, and ` -}}`
+/// trims white space after it.
 pub fn tokenize(text: &str) -> Result<Vec<Segment>, TemplateError> {
     let mut segments = Vec::new();
     let mut at = 0;

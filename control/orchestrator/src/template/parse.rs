@@ -1,4 +1,6 @@
-//! Parses the structure of a template: `if`, `with`, `range`, variables and pipelines. Limits the nesting depth. Rejects unknown functions and variables ("not defined"), and the keywords `define` and `block` ("is not supported").
+//! Parses the structure of a template: `if`, `with`, `range`, variables and pipelines. Limits the nesting
+//! depth. Rejects unknown functions and variables ("not defined"), and the keywords `define` and `block` ("is
+//! not supported").
 
 use std::ops::Range;
 
@@ -48,7 +50,8 @@ pub struct Operand {
     pub fields: Vec<String>,
     /// The byte range of the operand in the template's text.
     pub source: Range<usize>,
-    /// The position that Go reports in errors. In a chain of fields, this is the position of the second field.
+    /// The position that Go reports in errors. In a chain of fields, this is the position of the second
+    /// field.
     pub at: usize,
 }
 
@@ -78,7 +81,8 @@ pub fn parse(text: &str, is_payload: bool) -> Result<Vec<Node>, TemplateError> {
     }
 }
 
-/// The action that ended a list of nodes: its position, its keyword (`end` or `else`), and the tokens after the keyword.
+/// The action that ended a list of nodes: its position, its keyword (`end` or `else`), and the tokens after
+/// the keyword.
 type Terminator = Option<(usize, String, Vec<Token>)>;
 
 struct Parser<'a> {
@@ -151,7 +155,8 @@ impl Parser<'_> {
         })
     }
 
-    /// Parses the `else` branch up to `{{end}}`. `{{else if}}` starts a nested block that shares the same `{{end}}`.
+    /// Parses the `else` branch up to `{{end}}`. `{{else if}}` starts a nested block that shares the same
+    /// `{{end}}`.
     fn else_branch(&mut self, keyword: &str, end: Terminator) -> Result<Vec<Node>, TemplateError> {
         let Some((at, word, tokens)) = end else {
             return Err(syntax_error(self.text, self.text.len(), "unexpected EOF"));
@@ -194,7 +199,8 @@ impl Parser<'_> {
             *tokens = &tokens[1..];
             commands.push(self.command(at, tokens)?);
         }
-        // Declare the variable only after parsing its value, because the value must not refer to the variable.
+        // Declare the variable only after parsing its value, because the value must not refer to the
+        // variable.
         if declares {
             self.variables.extend(variables.iter().cloned());
         }

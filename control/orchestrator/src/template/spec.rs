@@ -1,4 +1,5 @@
-//! Expands templates in a service's environment, mounts and hostname. Returns errors such as "expanding env failed".
+//! Expands templates in a service's environment, mounts and hostname. Returns errors such as "expanding env
+//! failed".
 //!
 //! In Swarm: swarmkit template/expand.go.
 
@@ -92,7 +93,10 @@ fn expand_map(
     Ok(())
 }
 
-/// Expands the service's container spec with placeholder values for the node and the task, so that the spec can be validated. This follows swarmkit manager/controlapi/service.go `validateContainerSpec`, with one difference. Skep passes in the service's labels, while Swarm omits them and therefore rejects templates that use labels.
+/// Expands the service's container spec with placeholder values for the node and the task, so that the spec
+/// can be validated. This follows swarmkit manager/controlapi/service.go `validateContainerSpec`, with one
+/// difference. Skep passes in the service's labels, while Swarm omits them and therefore rejects templates
+/// that use labels.
 pub fn expand_with_placeholders(spec: &ServiceSpec) -> Result<ContainerSpec, ExpandError> {
     let values = TemplateValues {
         service_id: "serviceid",

@@ -1,4 +1,5 @@
-//! Tests the output and the error texts of templates. The expected results are the same as with Go's text/template.
+//! Tests the output and the error texts of templates. The expected results are the same as with Go's
+//! text/template.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,5 @@
-//! Tests that subnets are allocated from the pools of `docker swarm init --default-addr-pool`, and that freed subnets return there.
+//! Tests that subnets are allocated from the pools of `docker swarm init --default-addr-pool`, and that freed
+//! subnets return there.
 
 use ipnet::Ipv4Net;
 use proptest::prelude::*;

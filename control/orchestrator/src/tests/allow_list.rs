@@ -144,7 +144,8 @@ fn too_many_networks_are_refused() {
     }
     let error = try_apply(&mut world, set_default("10.0.0.0/8")).unwrap_err();
     assert!(error.contains("65537 networks, the limit is 65536"), "{error}");
-    // A service can replace its allow list with another list of the same size, because the swarm's total does not grow.
+    // A service can replace its allow list with another list of the same size, because the swarm's total does
+    // not grow.
     let other = limited("s1", 1001, PublishMode::Ingress, Some(&many(100)));
     let other = update(&world, other);
     assert_eq!(try_apply(&mut world, other), Ok(()));

@@ -1,4 +1,5 @@
-//! Golden tests of how commands, snapshots and other data are encoded. If a test here fails, old Raft logs can no longer be read.
+//! Golden tests of how commands, snapshots and other data are encoded. If a test here fails, old Raft logs
+//! can no longer be read.
 
 use prost::Message;
 use skep_model::*;
@@ -239,8 +240,8 @@ fn payload_bytes() {
     insta::assert_snapshot!(lines.join("\n\n"));
 }
 
-/// Checks the encoding of a service in the middle of an update. A new leader with any version of Skep must be able to continue the
-/// update.
+/// Checks the encoding of a service in the middle of an update. A new leader with any version of Skep must be
+/// able to continue the update.
 #[test]
 fn update_bytes() {
     let mut world = World::new();

@@ -28,7 +28,8 @@ pub struct Followers {
 }
 
 impl Followers {
-    /// Sends a node its changes as the leader does, and returns the node's assignments. Also checks that nothing needless was sent.
+    /// Sends a node its changes as the leader does, and returns the node's assignments. Also checks that
+    /// nothing needless was sent.
     pub fn sync_node(
         &mut self,
         state: &ClusterState,

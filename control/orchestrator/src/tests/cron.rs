@@ -1,4 +1,5 @@
-//! Tests scheduled services during leader failures. Each scheduled time must get exactly one run, even if several leaders plan it.
+//! Tests scheduled services during leader failures. Each scheduled time must get exactly one run, even if
+//! several leaders plan it.
 
 use proptest::prelude::*;
 use skep_model::*;

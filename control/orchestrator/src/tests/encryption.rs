@@ -17,7 +17,8 @@ fn key(node: &str) -> TunnelKey {
     }
 }
 
-/// Builds a swarm with three nodes and no tasks. Each node has a WireGuard key. The network `secret` is encrypted, and `plain` is not.
+/// Builds a swarm with three nodes and no tasks. Each node has a WireGuard key. The network `secret` is
+/// encrypted, and `plain` is not.
 fn swarm() -> World {
     let mut world = World::new();
     for id in NODES {

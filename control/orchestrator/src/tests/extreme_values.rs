@@ -1,4 +1,5 @@
-//! Tests values at the limits of their types, and requests that are too large. Each could once stop every manager.
+//! Tests values at the limits of their types, and requests that are too large. Each could once stop every
+//! manager.
 
 use skep_model::*;
 

@@ -8,7 +8,8 @@ use skep_model::*;
 
 use super::world::*;
 
-/// Builds a swarm with a drained manager (m1), `nodes` workers and `addresses` floating IPs. Any worker may hold any address.
+/// Builds a swarm with a drained manager (m1), `nodes` workers and `addresses` floating IPs. Any worker may
+/// hold any address.
 fn swarm(nodes: usize, addresses: usize) -> World {
     let mut world = World::new();
     for n in 0..nodes {
@@ -116,7 +117,8 @@ proptest! {
         }
     }
 
-    /// When the node with an address dies, the next node in the ranking takes over, unless that would make the spread uneven.
+    /// When the node with an address dies, the next node in the ranking takes over, unless that would make
+    /// the spread uneven.
     #[test]
     fn the_next_in_rank_inherits(nodes in 2usize..9, addresses in 1usize..9, dead in any::<Index>()) {
         let mut world = swarm(nodes, addresses);
@@ -136,7 +138,8 @@ proptest! {
         }
     }
 
-    /// Observers are the nodes that grant an address's lease. A dead observer is replaced only while most observers are ready.
+    /// Observers are the nodes that grant an address's lease. A dead observer is replaced only while most
+    /// observers are ready.
     #[test]
     fn observers_are_replaced_by_a_majority_only(nodes in 1usize..12, downs in prop::collection::vec(any::<Index>(), 0..12)) {
         let mut world = swarm(nodes, 1);

@@ -1,4 +1,5 @@
-//! Tests which services have a route, how the host names in a service's labels are resolved, and which networks the gateway joins.
+//! Tests which services have a route, how the host names in a service's labels are resolved, and which
+//! networks the gateway joins.
 
 use std::sync::Arc;
 
@@ -25,7 +26,8 @@ fn swarm() -> ClusterState {
     state
 }
 
-/// Adds a service. A name such as `shop_web` puts the service in the stack `shop`, with the alias `web` on each of its networks.
+/// Adds a service. A name such as `shop_web` puts the service in the stack `shop`, with the alias `web` on
+/// each of its networks.
 fn add<'a>(
     state: &'a mut ClusterState,
     name: &str,
@@ -125,7 +127,8 @@ fn no_other_stack_captures_a_name_outside_of_the_swarm() {
     // `b_web` has a route, so the gateway joins `b_back`. The name now also resolves to a service there.
     add(state, "b_web", &["b_back"], &[ROUTER]);
     assert!(resolve_auth_host(state, "a_web", "login.example.com").contains("is ambiguous"));
-    // Another stack cannot hijack the name by sharing a network with the caller, or by naming a network after the domain.
+    // Another stack cannot hijack the name by sharing a network with the caller, or by naming a network after
+    // the domain.
     add(state, "b_sso.example.com", &["a_back"], &[ROUTER]);
     add(state, "b_id", &["example.com"], &[ROUTER]);
     add(state, "idp", &["example.com"], &[]);
@@ -168,7 +171,8 @@ fn the_full_name_of_a_service_means_that_service() {
     for name in ["sso_auth", "sso_auth.public"] {
         assert_eq!(resolve_auth_host(state, "a_web", name), "sso_auth on public");
     }
-    // `auth` must not resolve to a service outside the stack, because the stack's own `auth` may be deployed a moment later.
+    // `auth` must not resolve to a service outside the stack, because the stack's own `auth` may be deployed
+    // a moment later.
     add(state, "auth", &["other"], &[]);
     add(state, "c_web", &["c_back"], &[ROUTER]);
     assert!(resolve_auth_host(state, "c_web", "auth").starts_with("no network of service c_web"));

@@ -39,7 +39,8 @@ fn the_last_use_of_a_token_is_one_nodes() {
     create_token(&mut world, "t", 0, Some(2));
     assert!(joins(&mut world, "n1", "t"));
     assert!(!joins(&mut world, "n1", "t"), "a node that was refused is no use");
-    // Two nodes join with the same token at once. Each node asked a different manager, and both managers accepted the token.
+    // Two nodes join with the same token at once. Each node asked a different manager, and both managers
+    // accepted the token.
     assert!(joins(&mut world, "n2", "t"));
     assert!(!joins(&mut world, "n3", "t"));
     assert!(!joins(&mut world, "n4", "another"));
@@ -106,7 +107,8 @@ fn nodes_that_never_came_are_removed_after_an_hour_whoever_leads() {
         assert!(joins(&mut world, id, ""));
     }
     report(&mut world, "real", NodeState::Ready);
-    // The one-hour timeout does not start at the join, because the manager that admitted the node may have a different clock.
+    // The one-hour timeout does not start at the join, because the manager that admitted the node may have a
+    // different clock.
     world.now += 5 * FIRST_SESSION_TIMEOUT;
     assert_eq!(overdue(&world.state, &BTreeSet::new(), world.now).count(), 0);
     for id in ["fake", "real"] {

@@ -1,4 +1,5 @@
-//! Tests the swarm's limit on published ports. Also tests client affinity, which sends a client to the same task every time.
+//! Tests the swarm's limit on published ports. Also tests client affinity, which sends a client to the same
+//! task every time.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -57,7 +58,8 @@ fn ten_thousand_services_fit_into_a_message() {
     let mut world = swarm();
     let one = |name: &str, port| limited(name, port, PublishMode::Ingress, None);
     try_apply(&mut world, create(one("first", 1))).unwrap();
-    // Insert copies of the service directly into the state. `apply` would be slow, because it scans all services for each new one.
+    // Insert copies of the service directly into the state. `apply` would be slow, because it scans all
+    // services for each new one.
     let first = Service::clone(&world.state.services["first"]);
     for port in 2..10_000 {
         let mut service = first.clone();

@@ -57,7 +57,8 @@ impl KeyRotation {
         }
     }
 
-    /// Lets the leader take the next step of the key rotation, if a step is due. Returns whether the leader took a step.
+    /// Lets the leader take the next step of the key rotation, if a step is due. Returns whether the leader
+    /// took a step.
     fn step(&mut self) -> bool {
         let Some(done) = next_step(&self.world.state, &self.tables) else {
             return false;

@@ -17,7 +17,8 @@ use crate::state::*;
 use events::{NODES, apply_event, events, update_config};
 use invariants::*;
 
-/// Gives the nodes WireGuard keys and encrypts the network `app`. At some steps, encrypts the whole swarm or stops doing so.
+/// Gives the nodes WireGuard keys and encrypts the network `app`. At some steps, encrypts the whole swarm or
+/// stops doing so.
 fn encrypt(state: &mut ClusterState, step: usize) {
     let is_keyless = |node: &&mut Arc<Node>| {
         node.description
@@ -109,7 +110,8 @@ proptest! {
         prop_assert_eq!(&restored, &whole);
     }
 
-    /// Once the events stop and the nodes follow their assignments, the swarm settles. Each service then has the right tasks.
+    /// Once the events stop and the nodes follow their assignments, the swarm settles. Each service then has
+    /// the right tasks.
     #[test]
     fn swarms_come_to_rest(events in events()) {
         let mut world = World::new();
@@ -166,8 +168,8 @@ proptest! {
         }
     }
 
-    /// With stop-first, at most `parallelism` slots are down at a time. With start-first, all slots always run, and there are at most
-    /// `parallelism` extra tasks.
+    /// With stop-first, at most `parallelism` slots are down at a time. With start-first, all slots always
+    /// run, and there are at most `parallelism` extra tasks.
     #[test]
     fn updates_take_a_few_slots_at_a_time(nodes in 1usize..5, replicas in 1u64..9, config in update_config()) {
         let mut world = World::new();

@@ -1,4 +1,5 @@
-//! Checks that the work for one change does not grow with the swarm. Work is the number of objects that are visited in the state's maps.
+//! Checks that the work for one change does not grow with the swarm. Work is the number of objects that are
+//! visited in the state's maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::{floating_ip, gateway, overview, snapshot};
 const NODES: usize = 20;
 const REPLICAS: u64 = 10;
 
-/// A leader that counts the work of each of its components. Unlike [`World`], it does not check its results against slower implementations.
+/// A leader that counts the work of each of its components. Unlike [`World`], it does not check its results
+/// against slower implementations.
 struct Leader {
     world: World,
     catalog: Catalog,
@@ -171,7 +173,8 @@ impl Leader {
     }
 }
 
-/// The large swarm has the same active nodes, and ten times as many services, networks, tasks and quarantined addresses on paused nodes.
+/// The large swarm has the same active nodes, and ten times as many services, networks, tasks and quarantined
+/// addresses on paused nodes.
 #[test]
 fn the_work_for_one_service_does_not_grow_with_the_other_services() {
     let work = |stacks: usize| {

@@ -1,4 +1,5 @@
-//! The script language of the golden tests. Each line has one command. The output is what a user would see, or find in a log.
+//! The script language of the golden tests. Each line has one command. The output is what a user would see,
+//! or find in a log.
 //!
 //! ```text
 //! node add|down|up|unknown|cut-off|reached|left|drain|pause|active|rm NAME [--label K=V] [--manager] [--local CIDR]

@@ -1,5 +1,5 @@
-//! Runs updates while tasks and nodes fail at random, and checks the rules in `core::plan::update`. Also checks that only failures use
-//! up restart attempts.
+//! Runs updates while tasks and nodes fail at random, and checks the rules in `core::plan::update`. Also
+//! checks that only failures use up restart attempts.
 
 mod checker;
 mod scenario;
@@ -32,7 +32,8 @@ proptest! {
         trial.run();
     }
 
-    /// A failed task is replaced until the restart attempts are used up. Draining or losing the task's node uses up no attempt.
+    /// A failed task is replaced until the restart attempts are used up. Draining or losing the task's node
+    /// uses up no attempt.
     #[test]
     fn only_failures_use_up_attempts(
         mode in select(modes()),
@@ -79,7 +80,8 @@ proptest! {
     }
 }
 
-/// The first new task runs well. The second takes longer than the monitor time to start, and then fails. The update must pause.
+/// The first new task runs well. The second takes longer than the monitor time to start, and then fails. The
+/// update must pause.
 #[test]
 fn the_last_place_is_watched_as_long_as_it_starts() {
     let mut trial = Scenario::plain(2);

@@ -1,5 +1,5 @@
-//! Tests version conflicts. An update carries the object version that the user last saw, and is refused if another user's update came
-//! first. A status report from a node does not cause a conflict.
+//! Tests version conflicts. An update carries the object version that the user last saw, and is refused if
+//! another user's update came first. A status report from a node does not cause a conflict.
 
 use skep_model::*;
 

@@ -1,4 +1,5 @@
-//! Tests when backups are due and late, which assignments nodes get, and how a restore stops and starts tasks.
+//! Tests when backups are due and late, which assignments nodes get, and how a restore stops and starts
+//! tasks.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,10 @@
-//! A model test of the rule for volumes (`volume_data/records.rs`). Histories of what people and hosts do run through the real
-//! planners, `apply`, and the nodes' side of the rule. Afterwards, a simulated person follows the printed advice until all tasks run.
+//! A model test of the rule for volumes (`volume_data/records.rs`). Histories of what people and hosts do run
+//! through the real planners, `apply`, and the nodes' side of the rule. Afterwards, a simulated person
+//! follows the printed advice until all tasks run.
 //!
-//! `oracle.rs` keeps its own record of the newest data, and checks each start of a task. `host.rs` simulates the agents, and
-//! `events.rs` the people. `PROPTEST_CASES=100000` runs more histories, and `PROPTEST_RNG_SEED` other ones.
+//! `oracle.rs` keeps its own record of the newest data, and checks each start of a task. `host.rs` simulates
+//! the agents, and `events.rs` the people. `PROPTEST_CASES=100000` runs more histories, and
+//! `PROPTEST_RNG_SEED` other ones.
 
 mod cases;
 mod events;

@@ -1,4 +1,6 @@
-//! A property test of volume moves. Simulated nodes run containers that write to volumes, and do their parts in moves. Each node acts on the assignments that it last received, so it may lag far behind. Its containers keep running while it is down.
+//! A property test of volume moves. Simulated nodes run containers that write to volumes, and do their parts
+//! in moves. Each node acts on the assignments that it last received, so it may lag far behind. Its
+//! containers keep running while it is down.
 //!
 //! The invariant: a container only ever writes to a copy that has all earlier writes.
 

@@ -1,4 +1,5 @@
-//! A simulated swarm for tests. It has a state, a clock, a leader that plans, and nodes that follow their assignments.
+//! A simulated swarm for tests. It has a state, a clock, a leader that plans, and nodes that follow their
+//! assignments.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -30,7 +31,8 @@ pub struct World {
 }
 
 impl World {
-    /// A swarm with one manager, `m1`. The manager is drained, so that tasks run only on the nodes that a script adds.
+    /// A swarm with one manager, `m1`. The manager is drained, so that tasks run only on the nodes that a
+    /// script adds.
     pub fn new() -> World {
         World::with_cluster(Cluster::default())
     }
@@ -101,7 +103,8 @@ impl World {
             .collect()
     }
 
-    /// Returns the leader's next plan. Also checks that the plan is the same whether or not idle services are skipped ([`SkipCache`]).
+    /// Returns the leader's next plan. Also checks that the plan is the same whether or not idle services are
+    /// skipped ([`SkipCache`]).
     pub fn next_plan(&mut self) -> Plan {
         self.failures.observe(&self.state, self.now);
         let (plan, next_id) = self.plan_after(&self.rest);
@@ -139,7 +142,8 @@ impl World {
         panic!("the planners do not come to rest");
     }
 
-    /// Lets each reachable node move its tasks toward their desired states in one pass. Returns whether any node reported a change.
+    /// Lets each reachable node move its tasks toward their desired states in one pass. Returns whether any
+    /// node reported a change.
     pub fn run_nodes(&mut self) -> bool {
         let nodes: Vec<String> = self.state.nodes.keys().cloned().collect();
         let mut acted = false;
@@ -163,7 +167,8 @@ impl World {
         acted
     }
 
-    /// Returns a node's assignments. For some states, also checks that the leader's catalog agrees. Checking all states takes too long.
+    /// Returns a node's assignments. For some states, also checks that the leader's catalog agrees. Checking
+    /// all states takes too long.
     pub fn items(&self, node_id: &str, released: &BTreeSet<String>) -> Assignments {
         match self.state.index % 8 {
             0 => self
@@ -202,7 +207,8 @@ impl World {
         panic!("the swarm does not come to rest");
     }
 
-    /// Finds a task by its id or by a [`slot_name`] such as `web.1`. If several tasks match, returns the newest assigned task.
+    /// Finds a task by its id or by a [`slot_name`] such as `web.1`. If several tasks match, returns the
+    /// newest assigned task.
     pub fn task(&self, name: &str) -> Option<&Task> {
         if let Some(task) = self.state.tasks.get(name) {
             return Some(task);

@@ -1,7 +1,9 @@
-//! Checks the container options of a service: image, stop grace period, mounts and health check. The errors begin with
-//! "ContainerSpec:", as in "ContainerSpec: duplicate mount point".
+//! Checks the container options of a service: image, stop grace period, mounts and health check. The errors
+//! begin with "ContainerSpec:", as in "ContainerSpec: duplicate mount point".
 //!
-//! These checks are no stricter than in Swarm, because a rejection would stop `docker stack deploy` after it has created only some of the services. A spec may pass although no node can create its container. The error then appears in the task's status.
+//! These checks are no stricter than in Swarm, because a rejection would stop `docker stack deploy` after it
+//! has created only some of the services. A spec may pass although no node can create its container. The
+//! error then appears in the task's status.
 
 use std::collections::BTreeSet;
 

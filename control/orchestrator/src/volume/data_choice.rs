@@ -63,7 +63,8 @@ pub fn change(
         Choice::Node(reference) => {
             choose.set_source(VolumeSource::Existing);
             choose.node_id = node_id(state, &reference)?;
-            // The node must be up, because this choice discards the standby copy, which may be the only reachable data.
+            // The node must be up, because this choice discards the standby copy, which may be the only
+            // reachable data.
             if !state.may_run(&choose.node_id) {
                 return Err(format!(
                     "node {reference} is down: start it first, or choose other data"
@@ -94,7 +95,8 @@ fn node_id(state: &ClusterState, reference: &str) -> Result<String, String> {
     }
 }
 
-/// Restores the standby copy to the volume's node if that node is healthy. Otherwise fails over to the standby node.
+/// Restores the standby copy to the volume's node if that node is healthy. Otherwise fails over to the
+/// standby node.
 fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
     let replication =
         lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no copy", record.name))?;

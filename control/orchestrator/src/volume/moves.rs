@@ -1,4 +1,7 @@
-//! Decides which volumes and services move together, why a volume cannot be moved, and whether a node can take it. The API checks this before it stores a move. The planner (`plan/volume_moves.rs`) checks again until the move is decided, because services may change meanwhile. Also builds the assignments of the source and target nodes.
+//! Decides which volumes and services move together, why a volume cannot be moved, and whether a node can
+//! take it. The API checks this before it stores a move. The planner (`plan/volume_moves.rs`) checks again
+//! until the move is decided, because services may change meanwhile. Also builds the assignments of the
+//! source and target nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +24,8 @@ struct VolumeUser {
     volumes: BTreeSet<String>,
 }
 
-/// The tasks whose data is on one node: those that are live there, and the newest task of each slot that waits or has finished.
+/// The tasks whose data is on one node: those that are live there, and the newest task of each slot that
+/// waits or has finished.
 pub struct VolumeUsers<'a> {
     state: &'a ClusterState,
     node_id: &'a str,
@@ -97,7 +101,8 @@ impl<'a> VolumeUsers<'a> {
         real.flat_map(|user| &user.volumes).map(String::as_str).collect()
     }
 
-    /// The labelled directories that services use on the node. Includes those of services without tasks, whose data could be on this node.
+    /// The labelled directories that services use on the node. Includes those of services without tasks,
+    /// whose data could be on this node.
     pub fn dirs(&self) -> BTreeSet<&str> {
         let all = self
             .users
@@ -158,7 +163,8 @@ fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<Stri
     names
 }
 
-/// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. Its data could be on any node, but its volumes still belong together.
+/// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. Its data
+/// could be on any node, but its volumes still belong together.
 fn placeholder_task(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
     if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
         return None;
@@ -264,7 +270,8 @@ impl MoveGroup<'_> {
         })
     }
 
-    /// Why this node cannot take the volumes and their tasks. `earlier` are other groups that will move to the same node.
+    /// Why this node cannot take the volumes and their tasks. `earlier` are other groups that will move to
+    /// the same node.
     ///
     /// A node that has not reported to a new leader yet is not refused. The planner waits for such a node.
     pub fn unschedulable_reason(&self, to: &Node, earlier: &[&MoveGroup]) -> Option<String> {
@@ -346,7 +353,8 @@ fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
         .then(|| format!(". With the service label {UNPIN_LABEL}=true, this constraint gives way to a move"))
 }
 
-/// Builds the node's move assignments. The source gets none for a failed move, or for a failover that is not decided yet.
+/// Builds the node's move assignments. The source gets none for a failed move, or for a failover that is not
+/// decided yet.
 pub fn assignments(state: &ClusterState, node_id: &str) -> Vec<MoveAssignment> {
     let item = |volume_move: &VolumeMove| {
         let is_source = volume_move.from == node_id;

@@ -1,4 +1,5 @@
-//! Reads the labels that control volume backups. Also recognizes the images of clustered software that replicates its own data.
+//! Reads the labels that control volume backups. Also recognizes the images of clustered software that
+//! replicates its own data.
 
 use skep_model::*;
 
@@ -55,7 +56,8 @@ pub fn max_pause(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, PAUSE).unwrap_or(0)
 }
 
-/// Returns the reason if this task's volumes are excluded from backups and restores. Another task may still include them.
+/// Returns the reason if this task's volumes are excluded from backups and restores. Another task may still
+/// include them.
 pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     let spec = &service.spec;
     let name = &service.spec.name;
@@ -79,12 +81,14 @@ pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     }
 }
 
-/// Whether the service is excluded from backups because of [`is_cluster`]. The label [`BACKUP`] overrides that.
+/// Whether the service is excluded from backups because of [`is_cluster`]. The label [`BACKUP`] overrides
+/// that.
 pub fn is_excluded_cluster(spec: &ServiceSpec) -> bool {
     is_cluster(spec) && ["", OFF].contains(&get(spec, BACKUP))
 }
 
-/// Whether the service is a member of a cluster that replicates its own data. Restoring stale data under a member's identity can break such a cluster.
+/// Whether the service is a member of a cluster that replicates its own data. Restoring stale data under a
+/// member's identity can break such a cluster.
 pub fn is_cluster(spec: &ServiceSpec) -> bool {
     let container = &spec.task.container;
     let path = container.image.split('@').next().unwrap_or_default();

@@ -1,11 +1,14 @@
-//! Reads and validates the label `skep.volume.folders`. The label names bind-mounted directories that hold a service's data. Such a directory counts as a local volume: the task stays with it, and `skep volume move` moves it. Also defines which directories belong to the system.
+//! Reads and validates the label `skep.volume.folders`. The label names bind-mounted directories that hold a
+//! service's data. Such a directory counts as a local volume: the task stays with it, and `skep volume move`
+//! moves it. Also defines which directories belong to the system.
 
 use skep_model::*;
 
 /// The value is a list of absolute paths, separated by commas.
 pub const LABEL: &str = "skep.volume.folders";
 
-/// The top-level directories of the operating system (Filesystem Hierarchy Standard 3.0, and package managers).
+/// The top-level directories of the operating system (Filesystem Hierarchy Standard 3.0, and package
+/// managers).
 const SYSTEM_DIRS: [&str; 19] = [
     "bin", "boot", "dev", "efi", "etc", "lib", "lib32", "lib64", "libx32", "nix", "ostree", "proc", "root",
     "run", "sbin", "snap", "sys", "usr", "var",

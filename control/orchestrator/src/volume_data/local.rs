@@ -1,4 +1,6 @@
-//! Determines which local volumes a task uses, finds their records, and lists the nodes that the task must avoid during a move or a restore. Also decides when a constraint is ignored in favor of moved data (`skep.volume.unpin`). `volume/moves.rs` decides what can be moved.
+//! Determines which local volumes a task uses, finds their records, and lists the nodes that the task must
+//! avoid during a move or a restore. Also decides when a constraint is ignored in favor of moved data
+//! (`skep.volume.unpin`). `volume/moves.rs` decides what can be moved.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +11,8 @@ use crate::state::*;
 use crate::template::{TemplateValues, expand};
 use crate::{constraint, placement};
 
-/// Returns the service's current labels. If the service was removed, returns the labels that it had when the task was created.
+/// Returns the service's current labels. If the service was removed, returns the labels that it had when the
+/// task was created.
 fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
     let service = state.services.get(&task.service_id);
     service.map_or(&task.service.labels, |service| &service.spec.labels)
@@ -51,7 +54,8 @@ pub fn written_by(state: &ClusterState, task: &Task) -> BTreeSet<String> {
 }
 
 /// Whether the task uses one of these volumes, on whichever node.
-/// A bind mount counts even without the label, because a deployment may remove the label in the middle of a move.
+/// A bind mount counts even without the label, because a deployment may remove the label in the middle of a
+/// move.
 pub fn uses(state: &ClusterState, task: &Task, volumes: &[String]) -> bool {
     let is_moved = |source: &str| volumes.iter().any(|dir| bind_mounts::is_within(source, dir));
     task_volumes(state, task)
@@ -105,7 +109,9 @@ pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
         .map(|node| &**node)
 }
 
-/// Whether the task may only run on the node that has its data. A task that only reads its volumes leaves no data behind. Such a task is tied to a node only if it has the affinity label, or if it shares a recorded volume.
+/// Whether the task may only run on the node that has its data. A task that only reads its volumes leaves no
+/// data behind. Such a task is tied to a node only if it has the affinity label, or if it shares a recorded
+/// volume.
 pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     let writes =
         || local_mounts(task).any(|mount| !mount.read_only) || labelled_dirs(state, task).next().is_some();
@@ -115,7 +121,9 @@ pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     placement::stays_with_data(service) && (is_requested || writes() || shares())
 }
 
-/// Whether the node may report that the task's data is stored elsewhere. This is needed because an `external` volume on NFS or with a plugin looks local in the spec. It does not apply if the service has the affinity label or labelled directories.
+/// Whether the node may report that the task's data is stored elsewhere. This is needed because an `external`
+/// volume on NFS or with a plugin looks local in the spec. It does not apply if the service has the affinity
+/// label or labelled directories.
 pub fn may_be_elsewhere(state: &ClusterState, task: &Task) -> bool {
     !labels_of(state, task).contains_key(placement::AFFINITY_LABEL)
         && labelled_dirs(state, task).next().is_none()
@@ -151,7 +159,8 @@ pub fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
     expand(source, &values, None).unwrap_or_else(|_| source.to_string())
 }
 
-/// The id of the node that has the data of the task's local volumes; empty if the task's slot has no data on a node.
+/// The id of the node that has the data of the task's local volumes; empty if the task's slot has no data on
+/// a node.
 pub fn node_with_data(task: &Task) -> &String {
     static NO_NODE: String = String::new();
     if task.is_data_elsewhere {
@@ -237,7 +246,9 @@ pub struct NodeExclusion {
 
 /// Returns the nodes on which the task would find partial or stale data.
 ///
-/// Both nodes of a move are excluded from the moment its tasks stop until its outcome is decided. After that, the node with the invalid copy stays excluded until it reports that the copy is out of the way. A node is also excluded while a restore swaps the task's data there.
+/// Both nodes of a move are excluded from the moment its tasks stop until its outcome is decided. After that,
+/// the node with the invalid copy stays excluded until it reports that the copy is out of the way. A node is
+/// also excluded while a restore swaps the task's data there.
 pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
     let mut exclusions = Vec::new();
     let mut exclude = |node_id: &String, text: String| {
@@ -282,7 +293,9 @@ pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
     exclusions
 }
 
-/// Whether the task may run on the node with its data although that node does not meet all `constraints`. This requires the label `skep.volume.unpin`, and every unmet constraint must be one that names a single node.
+/// Whether the task may run on the node with its data although that node does not meet all `constraints`.
+/// This requires the label `skep.volume.unpin`, and every unmet constraint must be one that names a single
+/// node.
 pub fn is_unpinned(
     state: &ClusterState,
     task: &Task,

@@ -163,7 +163,8 @@ fn an_address_has_its_name_in_the_clients_networks_only() {
 #[test]
 fn every_task_comes_first_about_equally_often() {
     let mut first: BTreeMap<IpAddr, usize> = BTreeMap::new();
-    // Uses only even rotation counters, because a resolver that always queries A and AAAA together sees no others.
+    // Uses only even rotation counters, because a resolver that always queries A and AAAA together sees no
+    // others.
     for turn in (0..4000).step_by(2) {
         let query = TableQuery::Name {
             name: "tasks.web".into(),

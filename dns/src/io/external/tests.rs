@@ -1,4 +1,5 @@
-//! Floods the DNS server for outside clients with queries over real sockets. Each address 127.0.x.y is a different client.
+//! Floods the DNS server for outside clients with queries over real sockets. Each address 127.0.x.y is a
+//! different client.
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};

@@ -11,7 +11,8 @@ const OWN: [u8; 4] = [192, 0, 2, 1];
 const BRIDGE: [u8; 4] = [172, 17, 0, 1];
 const FLOATING: [u8; 4] = [192, 0, 2, 50];
 
-/// Ports 80 and 53 are published on all addresses, and port 81 only on the floating IP. A local resolver listens on 127.0.0.53.
+/// Ports 80 and 53 are published on all addresses, and port 81 only on the floating IP. A local resolver
+/// listens on 127.0.0.53.
 struct Fake;
 
 impl Node for Fake {
@@ -110,7 +111,8 @@ fn published_ports_are_nobody_elses() {
 }
 
 proptest! {
-    /// As long as there are no more destinations than slots, each reply appears to come from the address that was last dialed for it.
+    /// As long as there are no more destinations than slots, each reply appears to come from the address that
+    /// was last dialed for it.
     #[test]
     fn what_was_dialed_is_recalled(dialed in proptest::collection::vec((0_u8..=255, 0_u16..DIALED_SLOTS as u16), 1..40)) {
         let mut value = DialedValue::default();

@@ -1,5 +1,5 @@
-//! Tests published ports with client affinity. A client must reach the same task on every port and through every node. Open
-//! connections must survive when affinity is switched on or off.
+//! Tests published ports with client affinity. A client must reach the same task on every port and through
+//! every node. Open connections must survive when affinity is switched on or off.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -83,8 +83,9 @@ fn a_client_stays_with_one_task_and_older_connections_go_on() {
     assert!(tasks(&connect(&lab)).len() > 4);
 }
 
-/// Only the entry node and the new task's node know the new task. Then the entry node changes the row of the open connections. In some
-/// rows, the third node now comes before the new task, and knows no further node to ask.
+/// Only the entry node and the new task's node know the new task. Then the entry node changes the row of the
+/// open connections. In some rows, the third node now comes before the new task, and knows no further node to
+/// ask.
 #[test]
 fn a_node_with_an_older_table_resets_no_connection() {
     let mut lab = Lab::new(3);

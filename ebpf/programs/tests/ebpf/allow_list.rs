@@ -1,5 +1,5 @@
-//! Tests who may connect to a restricted published port. Covers client networks, nodes, ports of the node's Docker Engine, and
-//! connections that are open when the restriction changes.
+//! Tests who may connect to a restricted published port. Covers client networks, nodes, ports of the node's
+//! Docker Engine, and connections that are open when the restriction changes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -1,5 +1,6 @@
-//! Tests that attack packets are dropped and counted with the right reason. The attacks include forged IP, MAC and ARP senders, and
-//! overlapping fragments. Containers also try to reach the nodes' control ports, and unknown hosts send VXLAN packets.
+//! Tests that attack packets are dropped and counted with the right reason. The attacks include forged IP,
+//! MAC and ARP senders, and overlapping fragments. Containers also try to reach the nodes' control ports, and
+//! unknown hosts send VXLAN packets.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::thread::sleep;
@@ -282,7 +283,8 @@ fn containers_at_the_control_ports_of_nodes() {
     for node in nodes {
         cases.extend([(node, TCP, 2377), (node, UDP, 7946), (node, UDP, VXLAN_PORT)]);
     }
-    // A VXLAN packet to any other host leaves with the node's address, and a node may have addresses that the swarm does not know.
+    // A VXLAN packet to any other host leaves with the node's address, and a node may have addresses that the
+    // swarm does not know.
     cases.push((OUTSIDE, UDP, VXLAN_PORT));
     for (to, protocol, port) in cases {
         let bytes = from_container(to, protocol, port).bytes();
@@ -369,7 +371,8 @@ fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
     }
     let after = lab.nodes[0].with(|d| d.counters()).expect("counters").redirected;
     assert!(after > before, "an honest peer");
-    // A swarm node that is not on the network sends with its own container's address, and with an unassigned address.
+    // A swarm node that is not on the network sends with its own container's address, and with an unassigned
+    // address.
     for source in [app(12), Ipv4Addr::new(10, 0, 2, 77)] {
         assert_injection_dropped(
             &mut lab,
@@ -408,7 +411,8 @@ fn mesh_packets_that_no_entry_node_makes() {
     };
     let loopback = Ipv4Addr::LOCALHOST;
     assert_injection_dropped(&mut lab, true, 1, &inner(loopback, 1, 1, 2), DropReason::Martian);
-    // Mesh packets with another node's identity, with more hops than there are ranks, and with an invalid kind.
+    // Mesh packets with another node's identity, with more hops than there are ranks, and with an invalid
+    // kind.
     assert_injection_dropped(&mut lab, true, 1, &inner(CLIENT, 1, 1, 1), DropReason::MeshLoop);
     assert_injection_dropped(&mut lab, true, 2, &inner(CLIENT, 1, 9, 2), DropReason::MeshLoop);
     assert_injection_dropped(&mut lab, true, 1, &inner(CLIENT, 7, 1, 2), DropReason::Malformed);

@@ -1,5 +1,5 @@
-//! Tests encryption of networks and published ports. Packets must use only the encrypted tunnel, and nothing may be sent if the tunnel
-//! or the key is missing. Unencrypted packets must be dropped.
+//! Tests encryption of networks and published ports. Packets must use only the encrypted tunnel, and nothing
+//! may be sent if the tunnel or the key is missing. Unencrypted packets must be dropped.
 
 use std::io::ErrorKind;
 use std::net::IpAddr;

@@ -28,7 +28,8 @@ fn inner(protocol: u8, payload: usize) -> Frame {
     }
 }
 
-/// Sends the frame through a tunnel from `sender` to the first node. Returns the verdict and the outgoing frame.
+/// Sends the frame through a tunnel from `sender` to the first node. Returns the verdict and the outgoing
+/// frame.
 fn arrive(lab: &mut Lab, sender: Ipv4Addr, inner: &Frame) -> (Verdict, Vec<u8>) {
     let [_, a, b, c] = APP.to_be_bytes();
     let outer = Frame {
@@ -76,7 +77,9 @@ fn small_packets_take_the_short_way_and_never_overtake() {
         source_port: 40_001,
         ..small.clone()
     };
-    // A large packet takes the slow path. For 20 ms, the small packets of its stream follow it, and those of other streams do not. A busy machine may pause the test for longer than that, so the test has several attempts.
+    // A large packet takes the slow path. For 20 ms, the small packets of its stream follow it, and those of
+    // other streams do not. A busy machine may pause the test for longer than that, so the test has several
+    // attempts.
     let has_followed = (0..100).any(|_| {
         assert_eq!(arrive(&mut lab, peer, &big).0, Verdict::Pass);
         assert_eq!(arrive(&mut lab, peer, &other).0, delivered);

@@ -1,5 +1,5 @@
-//! Measures the time and the instructions that the eBPF programs need for each packet, with few and with many services.
-//! `cargo xtask bench net` runs this and reads what it prints.
+//! Measures the time and the instructions that the eBPF programs need for each packet, with few and with many
+//! services. `cargo xtask bench net` runs this and reads what it prints.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,7 +20,8 @@ use crate::workloads::{APP, INGRESS, ingress, published};
 
 /// The range of client ports that the packets cycle through.
 const PORTS: (u16, u16) = (1024, 65_023);
-/// The number of flows that are opened before they are established. They must fit into the table of half-open flows.
+/// The number of flows that are opened before they are established. They must fit into the table of half-open
+/// flows.
 const OPENED: u16 = 4096;
 const RUNS: u32 = 400_000;
 const SMOKE_RUNS: u32 = 100;
@@ -201,7 +202,8 @@ impl Bench {
         all.minus(&own)
     }
 
-    /// Establishes a flow from every client port: the client calls a service, the task replies, and the client sends once more.
+    /// Establishes a flow from every client port: the client calls a service, the task replies, and the
+    /// client sends once more.
     fn establish(&mut self, call: &Packets, response: &Packets) {
         let open = Packets {
             frame: Frame {
@@ -220,7 +222,8 @@ impl Bench {
     }
 }
 
-/// Completes one handshake for the client of the published ports, from a port that is not measured. Tens of thousands of new flows count as a flood, in which unknown clients must send their first packet twice.
+/// Completes one handshake for the client of the published ports, from a port that is not measured. Tens of
+/// thousands of new flows count as a flood, in which unknown clients must send their first packet twice.
 fn introduce(bench: &mut Bench, open: &Packets) {
     const PORT: u16 = PORTS.1 + 1;
     let response = accept(&bench.lab, 80);
@@ -266,7 +269,8 @@ fn programs_of(node: &Node) -> BTreeMap<&'static str, ProgramFd> {
     found
 }
 
-/// Builds the node's tables: two services and three ports that get traffic, a second node, and `services` additional services. Each of these has a virtual IP, a published port, and tasks on the second node.
+/// Builds the node's tables: two services and three ports that get traffic, a second node, and `services`
+/// additional services. Each of these has a virtual IP, a published port, and tasks on the second node.
 fn tables(lab: &Lab, services: u16) -> Tables {
     let mut tables = lab.tables_of(0);
     let far = |vni, address| EndpointEntry {

@@ -1,4 +1,6 @@
-//! Tests real connections to a floating IP while the address moves, its active node dies, or a task's node dies. Also covers direct replies (mode `dsr`), and an address that several nodes have. See `floating_ip_packets.rs` for single packets.
+//! Tests real connections to a floating IP while the address moves, its active node dies, or a task's node
+//! dies. Also covers direct replies (mode `dsr`), and an address that several nodes have. See
+//! `floating_ip_packets.rs` for single packets.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
@@ -13,7 +15,8 @@ use crate::workloads::*;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 200);
 const LEASE: Duration = Duration::from_secs(60);
 
-/// Three nodes, with tasks on the first two. Port 8080 responds with the task's name. Port 9090 leads to the first task, where the test listens.
+/// Three nodes, with tasks on the first two. Port 8080 responds with the task's name. Port 9090 leads to the
+/// first task, where the test listens.
 fn lab() -> Lab {
     let mut lab = Lab::new(3);
     lab.network(INGRESS, "10.255.0.0/24", true);
@@ -99,7 +102,8 @@ fn the_stack_of_the_holder_has_the_other_ports() {
             .starts_with("sshd")
     );
     assert_refused(&lab.client, ADDRESS, 23);
-    // This packet goes to a passive node whose stack still has the address. Only the active node responds to ARP.
+    // This packet goes to a passive node whose stack still has the address. Only the active node responds to
+    // ARP.
     lab.hold(ADDRESS, 0, LEASE);
     lab.announce(ADDRESS, 2);
     assert_refused(&lab.client, ADDRESS, 22);
@@ -135,7 +139,8 @@ fn a_hand_over_loses_nothing_in_either_direction() {
     lab.hold(ADDRESS, 1, LEASE);
     lab.announce(ADDRESS, 1);
     let (mut client, mut task) = connect(&lab, ADDRESS);
-    // The nodes learn of the new active node one at a time, and the client last. Traffic must flow at every step.
+    // The nodes learn of the new active node one at a time, and the client last. Traffic must flow at every
+    // step.
     let until = Datapath::monotonic_ns().expect("a clock") + LEASE.as_nanos() as u64;
     for at in [2, 0, 1] {
         let own = (at == 2).then_some(until);

@@ -1,5 +1,6 @@
-//! Tests single packets to floating IPs. Checks which node answers ARP and ping, and through which node replies leave. Also
-//! covers unpublished ports, dedicated addresses, and the modes `local` and `dsr`. See `floating_ip.rs` for real connections.
+//! Tests single packets to floating IPs. Checks which node answers ARP and ping, and through which node
+//! replies leave. Also covers unpublished ports, dedicated addresses, and the modes `local` and `dsr`. See
+//! `floating_ip.rs` for real connections.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -145,7 +146,8 @@ fn arp_is_answered_by_the_holder_while_its_lease_lasts() {
     let asked = arp(true, CLIENT, SHARED);
     let announced = arp(true, SHARED, SHARED);
     let drop = Verdict::Drop(DropReason::IngressArp);
-    // The cases: no active node is known, another node is active, this node is active, and this node's lease has expired.
+    // The cases: no active node is known, another node is active, this node is active, and this node's lease
+    // has expired.
     for (node, until, held) in [
         (None, None, false),
         (Some(2), None, false),

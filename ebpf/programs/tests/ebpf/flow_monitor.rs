@@ -1,5 +1,5 @@
-//! Tests that the eBPF programs report each packet's sender, receiver and drop reason while `skep flows` runs. At other times, they
-//! must report nothing.
+//! Tests that the eBPF programs report each packet's sender, receiver and drop reason while `skep flows`
+//! runs. At other times, they must report nothing.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -36,7 +36,8 @@ fn read(watch: &mut Watch) -> Vec<FlowSample> {
     all
 }
 
-/// Returns the first node's loaded monitor programs. They are recognized because they share maps with the programs on its interfaces.
+/// Returns the first node's loaded monitor programs. They are recognized because they share maps with the
+/// programs on its interfaces.
 fn monitor_programs(lab: &Lab) -> BTreeSet<String> {
     let maps_of = |program: &ProgramInfo| program.map_ids().ok().flatten().unwrap_or_default();
     let mut maps: BTreeSet<u32> = lab.nodes[0].programs().iter().flat_map(maps_of).collect();

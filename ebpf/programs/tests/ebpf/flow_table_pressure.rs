@@ -1,5 +1,6 @@
-//! Tests full or flooded flow tables. Only the greediest client may lose open connections. New connections must get in, possibly with
-//! their second SYN. Also tests idle timeouts and the memory per flow. `syn_flood.rs` tests a flood over the wire.
+//! Tests full or flooded flow tables. Only the greediest client may lose open connections. New connections
+//! must get in, possibly with their second SYN. Also tests idle timeouts and the memory per flow.
+//! `syn_flood.rs` tests a flood over the wire.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -67,7 +68,9 @@ pub fn assert_all_alive(pairs: &mut [Pair]) {
     }
 }
 
-/// Runs parallel clients that each open one connection after the other for `LENGTH`. The node does not know their address yet, so a flood delays each of them by one second. Returns the number of attempts, and the opened connections.
+/// Runs parallel clients that each open one connection after the other for `LENGTH`. The node does not know
+/// their address yet, so a flood delays each of them by one second. Returns the number of attempts, and the
+/// opened connections.
 pub fn connect_in_parallel(client: &NetNs) -> (usize, Vec<TcpStream>) {
     // All connections stay open, and a process may have 1024 files.
     const CLIENTS: usize = 10;

@@ -1,6 +1,6 @@
-//! Tests attacks on the flow tables with forged IPv4 and IPv6 packets. The attacker fakes handshakes without knowing the task's
-//! sequence number. The attacker also sends resets and FINs for other clients' connections, and floods of datagrams. See `flow_table_pressure.rs`
-//! for tests with a full table.
+//! Tests attacks on the flow tables with forged IPv4 and IPv6 packets. The attacker fakes handshakes without
+//! knowing the task's sequence number. The attacker also sends resets and FINs for other clients'
+//! connections, and floods of datagrams. See `flow_table_pressure.rs` for tests with a full table.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
@@ -22,7 +22,8 @@ const VIP: u8 = 2;
 const TASK_ISN: u32 = 0x1234_5678;
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// One node: a task behind a VIP and behind a port that is published for both protocols and families, and a client container.
+/// One node: a task behind a VIP and behind a port that is published for both protocols and families, and a
+/// client container.
 fn lab(flows: u32) -> Lab {
     let mut lab = Lab::with_flows(flows);
     lab.enable_ipv6();

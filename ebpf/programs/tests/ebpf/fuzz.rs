@@ -1,8 +1,9 @@
-//! Fuzzes VXLAN packets, through the real programs in the kernel. An input is the IP packet that arrives on a node's uplink. A packet
-//! may reach a container only if a node of the swarm sent it, in the container's network, from an address that this node has.
+//! Fuzzes VXLAN packets, through the real programs in the kernel. An input is the IP packet that arrives on a
+//! node's uplink. A packet may reach a container only if a node of the swarm sent it, in the container's
+//! network, from an address that this node has.
 //!
-//! BPF_PROG_TEST_RUN cannot give a packet the tunnel key of the VXLAN device. So `from_overlay` sees only the packets that
-//! `from_uplink` unpacks itself. `malformed.rs` tests the packets that are not in a tunnel.
+//! BPF_PROG_TEST_RUN cannot give a packet the tunnel key of the VXLAN device. So `from_overlay` sees only the
+//! packets that `from_uplink` unpacks itself. `malformed.rs` tests the packets that are not in a tunnel.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,5 +1,5 @@
-//! Tests that a node's own processes reach published ports through the loopback, the node's addresses and floating IPs. The
-//! processes must not be able to bind such a port. Also tests a machine without cgroup2.
+//! Tests that a node's own processes reach published ports through the loopback, the node's addresses and
+//! floating IPs. The processes must not be able to bind such a port. Also tests a machine without cgroup2.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
@@ -365,7 +365,8 @@ fn who_was_there_before_is_reached() {
     });
     lab.tables.published.push(port(Protocol::Tcp, 9090, 80));
     lab.sync();
-    // The namespaces have no IPv6, so the connection fails. It only matters that the service does not respond.
+    // The namespaces have no IPv6, so the connection fails. It only matters that the service does not
+    // respond.
     let answered = dial(&lab.nodes[0].space, IpAddr::V6(Ipv6Addr::LOCALHOST), 9090);
     assert!(answered.is_err(), "{answered:?}");
     let (_, said) = dial(&lab.nodes[0].space, LOCALHOST, 9090).expect("the service");
@@ -461,7 +462,8 @@ fn links(node: &Node) -> BTreeMap<String, (u32, u32)> {
     .collect()
 }
 
-/// Waits for the kernel to release this link, and returns whether it did. That happens in a work queue, after the last reference is gone.
+/// Waits for the kernel to release this link, and returns whether it did. That happens in a work queue, after
+/// the last reference is gone.
 fn is_released(link: u32) -> bool {
     (0..100).any(|_| {
         let gone = loaded_links().all(|found| !found.is_ok_and(|info| info.id() == link));

@@ -1,5 +1,5 @@
-//! Tests IPv6 with real traffic to containers, virtual IPs and published ports. Also covers large datagrams, packets that exceed the
-//! MTU, and forged router advertisements and neighbour messages.
+//! Tests IPv6 with real traffic to containers, virtual IPs and published ports. Also covers large datagrams,
+//! packets that exceed the MTU, and forged router advertisements and neighbour messages.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
@@ -21,7 +21,8 @@ fn ingress_v6(last: u16) -> Ipv6Addr {
     Ipv6Addr::new(0xfd00, 0xff, 0, 0, 0, 0, 0, last)
 }
 
-/// The first node has a client and a task, and the second node has a task. VIP 2 leads to both tasks, and VIP 3 to none.
+/// The first node has a client and a task, and the second node has a task. VIP 2 leads to both tasks, and VIP
+/// 3 to none.
 fn application() -> Lab {
     let mut lab = Lab::new(2);
     lab.network(APP, "10.0.1.0/24", false);
@@ -292,7 +293,8 @@ fn a_published_port_answers_on_every_node_with_the_client_kept() {
         }
         assert_refused(&lab.client, address, 8081);
         for length in [5, 5, 3000, 3000] {
-            // The first large datagram may only teach the client the path MTU, because IPv6 routers do not fragment.
+            // The first large datagram may only teach the client the path MTU, because IPv6 routers do not
+            // fragment.
             let echoed = exchange(&lab.client, address, 5353, length);
             let echoed = echoed.or_else(|_| exchange(&lab.client, address, 5353, length));
             assert_eq!(echoed.expect("published"), length);

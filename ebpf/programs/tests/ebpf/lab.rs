@@ -1,5 +1,5 @@
-//! Builds the nodes, containers and clients of these tests as network namespaces on one switch. Can kill a node, cut its
-//! tunnel, and move a floating IP.
+//! Builds the nodes, containers and clients of these tests as network namespaces on one switch. Can kill a
+//! node, cut its tunnel, and move a floating IP.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -59,7 +59,8 @@ impl Node {
         self.with(|d| d.liveness()).expect("pinned maps")
     }
 
-    /// Returns the node's loaded programs. They are recognized by their flow maps, because other programs on this machine may have the same names.
+    /// Returns the node's loaded programs. They are recognized by their flow maps, because other programs on
+    /// this machine may have the same names.
     pub fn programs(&self) -> Vec<ProgramInfo> {
         let pins = self.config.pin_dir.join(format!("v{}", self.build.layout));
         let flows = MapInfo::from_pin(pins.join("FLOWS")).expect("a pinned map").id();
@@ -138,7 +139,8 @@ impl Lab {
         Self::build(count, count, hook, 8192, false)
     }
 
-    /// Two nodes, of which only the first has programs. That is enough for tests that hand packets to the programs one by one.
+    /// Two nodes, of which only the first has programs. That is enough for tests that hand packets to the
+    /// programs one by one.
     pub fn with_passive_peer() -> Self {
         Self::build(2, 1, kernel_hook(), 8192, false)
     }
@@ -245,7 +247,8 @@ impl Lab {
         }
     }
 
-    /// Creates the VXLAN device whose socket is in a separate namespace. That namespace has one interface, on the same switch.
+    /// Creates the VXLAN device whose socket is in a separate namespace. That namespace has one interface, on
+    /// the same switch.
     fn tunnel(&self, space: &NetNs, index: u32) -> NetNs {
         let inside = NetNs::new(format!("{}-x{index}", self.prefix));
         plug(&self.wire, &inside, &format!("x{index}"), tunnel_address(index));
@@ -271,7 +274,8 @@ impl Lab {
             .ip(&format!("link set x{} {state}", self.nodes[node].index));
     }
 
-    /// A container on a node (counted from 0) with an interface per (VNI, address); the first one has the default route.
+    /// A container on a node (counted from 0) with an interface per (VNI, address); the first one has the
+    /// default route.
     pub fn container(&mut self, node: usize, addresses: &[(u32, Ipv4Addr)]) -> usize {
         let number = self.next_container;
         self.next_container += 1;
@@ -345,7 +349,8 @@ impl Lab {
         });
     }
 
-    /// Returns the tables as a node sees them. Remote endpoints have no interface, and networks without a local endpoint are left out.
+    /// Returns the tables as a node sees them. Remote endpoints have no interface, and networks without a
+    /// local endpoint are left out.
     pub fn tables_of(&self, node: usize) -> Tables {
         let node = &self.nodes[node];
         let mut tables = self.tables.clone();

@@ -1,5 +1,6 @@
-//! Tests how the eBPF programs are attached, synchronized, taken over by a new agent, and removed. Also covers a changed map layout,
-//! vanishing interfaces, and a port that cannot be published. See `restarts.rs` for the effect on traffic.
+//! Tests how the eBPF programs are attached, synchronized, taken over by a new agent, and removed. Also
+//! covers a changed map layout, vanishing interfaces, and a port that cannot be published. See `restarts.rs`
+//! for the effect on traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -174,7 +175,8 @@ fn carries_traffic(lab: &Lab) {
     }
 }
 
-/// An agent stops, an interface is deleted and its index is reused by a foreign interface, and a new agent starts.
+/// An agent stops, an interface is deleted and its index is reused by a foreign interface, and a new agent
+/// starts.
 fn take_over(lab: &mut Lab, hook: Hook, veth: u32) {
     let before: BTreeMap<PublishedKey, PublishedValue> = read(&lab.nodes[0], "PUBLISHED");
     assert_eq!(before.len(), 1);

@@ -1,5 +1,5 @@
-//! Tests the eBPF programs in the real kernel, with single packets (BPF_PROG_TEST_RUN) and with real traffic between namespaces. The
-//! tests need root. Without root they fail, and are not skipped.
+//! Tests the eBPF programs in the real kernel, with single packets (BPF_PROG_TEST_RUN) and with real traffic
+//! between namespaces. The tests need root. Without root they fail, and are not skipped.
 
 mod affinity;
 mod allow_list;

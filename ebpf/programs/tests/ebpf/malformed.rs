@@ -1,7 +1,8 @@
-//! Sends random packets, many of them malformed, through each program, and compares every verdict with a second
-//! implementation (`reference.rs`).
+//! Sends random packets, many of them malformed, through each program, and compares every verdict with a
+//! second implementation (`reference.rs`).
 //!
-//! Every packet must be counted. Set `SKEP_PACKET_SEED` to repeat a run. `SKEP_PACKETS` is the number of packets for each program.
+//! Every packet must be counted. Set `SKEP_PACKET_SEED` to repeat a run. `SKEP_PACKETS` is the number of
+//! packets for each program.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;

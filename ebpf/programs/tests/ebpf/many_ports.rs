@@ -1,5 +1,5 @@
-//! Tests a very large number of published ports and tasks. They must need little memory, and an update must reach all of them. A port
-//! must choose the same task with or without a precomputed table.
+//! Tests a very large number of published ports and tasks. They must need little memory, and an update must
+//! reach all of them. A port must choose the same task with or without a precomputed table.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, AsRawFd};
@@ -192,7 +192,8 @@ fn in_as_many_services(lab: &mut Lab) {
     assert_eq!(sync(lab), SyncReport::default());
 }
 
-/// One node may store a table that another node computes. The whole row must be equal: each node in it dies in turn.
+/// One node may store a table that another node computes. The whole row must be equal: each node in it dies
+/// in turn.
 fn computed_rows_are_those_of_tables(lab: &mut Lab) {
     let mut entry = service(FIRST, 2_000_000, 5);
     entry.rows_log2 = 6;

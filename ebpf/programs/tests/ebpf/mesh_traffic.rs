@@ -1,5 +1,6 @@
-//! Tests published ports on three nodes with real TCP, UDP and fragmented traffic. Covers ports without a task, a dead node and a
-//! draining task. Also covers connections that were opened before the service was scaled.
+//! Tests published ports on three nodes with real TCP, UDP and fragmented traffic. Covers ports without a
+//! task, a dead node and a draining task. Also covers connections that were opened before the service was
+//! scaled.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
@@ -116,7 +117,8 @@ fn a_dead_node_is_passed_over_and_flows_survive_a_new_agent() {
         let output = fetch(&lab.client, node_address(3), 8080).expect("published");
         assert!(output.starts_with("task10"), "{output}");
     }
-    // A new agent takes over: programs are replaced, but maps and flows stay. An agent of another version ran here before.
+    // A new agent takes over: programs are replaced, but maps and flows stay. An agent of another version ran
+    // here before.
     for node in &mut lab.nodes {
         drop(node.datapath.take());
         std::fs::create_dir_all(node.config.pin_dir.join("v0/filter_from_uplink_9")).expect("leftovers");
@@ -280,7 +282,8 @@ fn a_published_udp_port_answers_from_the_dialed_address() {
             assert_eq!(send(node, 5353, b"hello").expect("echo"), 5);
             assert_eq!(send(node, 5353, &[3; 1900]).expect("echo in fragments"), 1900);
         }
-        // The task's own ICMP rejection (its kernel sends only a few per second), and the rejection for a port without a task.
+        // The task's own ICMP rejection (its kernel sends only a few per second), and the rejection for a
+        // port without a task.
         for port in [5354, 5355] {
             let error = send(node, port, b"x").expect_err("nobody listens");
             assert_eq!(

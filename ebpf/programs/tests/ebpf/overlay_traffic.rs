@@ -1,5 +1,6 @@
-//! Tests real traffic between containers of one network, on the same node and across two nodes. Covers virtual IPs, UDP and several
-//! subnets. Also covers withdrawn tasks, dead nodes, forged senders, and containers with a wrong MTU.
+//! Tests real traffic between containers of one network, on the same node and across two nodes. Covers
+//! virtual IPs, UDP and several subnets. Also covers withdrawn tasks, dead nodes, forged senders, and
+//! containers with a wrong MTU.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
@@ -298,7 +299,8 @@ fn much_data_arrives_whatever_the_containers_think_of_the_mtu() {
 fn much_data_arrives_where_network_cards_cut_nothing() {
     let lab = application();
     serve_byte_count(&lab.containers[2].space, 80);
-    // This is smaller than any GSO packet, so the kernel segments these packets itself, after our encapsulation.
+    // This is smaller than any GSO packet, so the kernel segments these packets itself, after our
+    // encapsulation.
     lab.nodes[0].space.ip("link set eth0 gso_max_size 2048");
     upload(&lab.containers[0].space, app(12), 80).expect("other node");
 }

@@ -41,7 +41,8 @@ fn folded(mut sum: u32) -> u16 {
     sum as u16
 }
 
-/// Builds an ICMP "destination unreachable" message with this code and MTU, which quotes the start of `cause`.
+/// Builds an ICMP "destination unreachable" message with this code and MTU, which quotes the start of
+/// `cause`.
 pub fn icmp_error(code: u8, mtu: u16, cause: &[u8]) -> Vec<u8> {
     let mut message = vec![3, code, 0, 0, 0, 0, 0, 0];
     message[6..8].copy_from_slice(&mtu.to_be_bytes());

@@ -1,5 +1,5 @@
-//! Tests path MTU discovery: the sender of an oversized packet must be told which size fits. The senders are containers, clients of
-//! published ports, tasks, and nodes on networks with different MTUs.
+//! Tests path MTU discovery: the sender of an oversized packet must be told which size fits. The senders are
+//! containers, clients of published ports, tasks, and nodes on networks with different MTUs.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;
@@ -16,7 +16,8 @@ use crate::workloads::*;
 
 const PORT: u16 = 5353;
 
-/// Three nodes. The first has one task, which serves the published port, and the second has two. Containers have the MTU of Ethernet.
+/// Three nodes. The first has one task, which serves the published port, and the second has two. Containers
+/// have the MTU of Ethernet.
 fn lab() -> Lab {
     let mut lab = Lab::new(3);
     lab.network(APP, "10.0.1.0/24", false);
@@ -116,7 +117,8 @@ fn senders_are_told_what_fits() {
     assert_eq!(discovered_mtu(&lab.containers[0].space, app(12), 53), 1230);
 }
 
-/// A router between a client and the entry node sends its ICMP error to that node. The error must reach the task.
+/// A router between a client and the entry node sends its ICMP error to that node. The error must reach the
+/// task.
 #[test]
 fn a_task_is_told_what_fits_to_its_client() {
     let lab = lab();

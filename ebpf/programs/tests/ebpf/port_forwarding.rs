@@ -1,4 +1,5 @@
-//! Tests the ports that the node's firewall forwards to other hosts during a migration from Docker Swarm. A server on the node stands in for the firewall.
+//! Tests the ports that the node's firewall forwards to other hosts during a migration from Docker Swarm. A
+//! server on the node stands in for the firewall.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;

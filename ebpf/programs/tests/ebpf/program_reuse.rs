@@ -1,4 +1,5 @@
-//! Tests that a restarted agent reuses the loaded eBPF programs if its build and constants are unchanged, and otherwise reloads them.
+//! Tests that a restarted agent reuses the loaded eBPF programs if its build and constants are unchanged, and
+//! otherwise reloads them.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! A reference implementation of the eBPF programs' verdicts on IPv4 packets. `malformed.rs` uses it to check random packets. It works
-//! on whole tables and packets, and shares no code with the programs.
+//! A reference implementation of the eBPF programs' verdicts on IPv4 packets. `malformed.rs` uses it to check
+//! random packets. It works on whole tables and packets, and shares no code with the programs.
 //!
-//! The programs may have evicted a flow or fragment in the meantime, so the result is a set of possible verdicts.
+//! The programs may have evicted a flow or fragment in the meantime, so the result is a set of possible
+//! verdicts.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -554,7 +555,8 @@ impl Reference {
         self.published(packet, segment, drop(DropReason::NoBackend), unknown)
     }
 
-    /// `other` has the verdicts for packets to unpublished ports, and `unknown` those for fragments without a first fragment.
+    /// `other` has the verdicts for packets to unpublished ports, and `unknown` those for fragments without a
+    /// first fragment.
     fn published(&mut self, mut packet: Packet, segment: u32, other: Allowed, unknown: Allowed) -> Allowed {
         let mut allowed = if packet.offset > 0 { unknown } else { Vec::new() };
         for (source_port, destination_port) in self.ports(0, &packet) {

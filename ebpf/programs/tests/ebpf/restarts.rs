@@ -1,6 +1,6 @@
-//! Tests that no packet is lost while agents are killed, restarted or upgraded, or change how they attach programs. Also tests that
-//! quiet connections survive an upgrade, and that the old programs stay if the kernel refuses the new ones. See `traffic_generator.rs` for the
-//! traffic itself.
+//! Tests that no packet is lost while agents are killed, restarted or upgraded, or change how they attach
+//! programs. Also tests that quiet connections survive an upgrade, and that the old programs stay if the
+//! kernel refuses the new ones. See `traffic_generator.rs` for the traffic itself.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -16,7 +16,8 @@ use crate::netns::NetNs;
 use crate::traffic_generator::{Load, LossReport, Route, capacity, serve};
 use crate::workloads::*;
 
-/// Separate ports for calls through a VIP or a published port, and for direct calls. With one port, calls from the same client port would be one flow to the task.
+/// Separate ports for calls through a VIP or a published port, and for direct calls. With one port, calls
+/// from the same client port would be one flow to the task.
 const SERVICE: u16 = 7;
 const DIRECT: u16 = 8;
 const HERE: u16 = 7001;
@@ -89,7 +90,8 @@ fn start_all(lab: &mut Lab) {
     lab.sync();
 }
 
-/// Runs the same traffic without and with `change`. Where nothing is lost without, nothing may be lost with it.
+/// Runs the same traffic without and with `change`. Where nothing is lost without, nothing may be lost with
+/// it.
 fn compare(what: &str, lab: &mut Lab, change: impl Fn(&mut Lab)) {
     let _lock = crate::traffic_generator::lock_cpus();
     let mut rate = capacity(&routes(lab)) / 2 / routes(lab).len() as u64;
@@ -190,7 +192,8 @@ fn attach_by(lab: &mut Lab, hook: Hook) {
 #[test]
 fn another_kind_of_hook_loses_no_packet() {
     let mut lab = lab(Hook::Tcx);
-    // The qdisc is created once and kept, because the kernel stops an interface for some milliseconds to create it (`dev_deactivate` in qdisc_graft).
+    // The qdisc is created once and kept, because the kernel stops an interface for some milliseconds to
+    // create it (`dev_deactivate` in qdisc_graft).
     attach_by(&mut lab, Hook::Clsact);
     attach_by(&mut lab, Hook::Tcx);
     compare("from tcx to clsact and back", &mut lab, |lab| {
@@ -261,7 +264,8 @@ fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
     }
 }
 
-/// Returns the programs with all their exit instructions replaced. The object is valid, but the verifier rejects it.
+/// Returns the programs with all their exit instructions replaced. The object is valid, but the verifier
+/// rejects it.
 fn unverifiable_object() -> &'static [u8] {
     let exit = [0x95, 0, 0, 0, 0, 0, 0, 0];
     let mut object = Build::THIS.object.to_vec();
@@ -274,7 +278,8 @@ fn unverifiable_object() -> &'static [u8] {
     object.leak()
 }
 
-/// Returns the ranges of a 64-bit ELF file that hold instructions (elf(5)). The same bytes mean something else in other sections, such as the type information.
+/// Returns the ranges of a 64-bit ELF file that hold instructions (elf(5)). The same bytes mean something
+/// else in other sections, such as the type information.
 fn code(object: &[u8]) -> Vec<Range<usize>> {
     const EXECUTABLE: usize = 4;
     let number = |at: usize, bytes: usize| {
@@ -329,7 +334,8 @@ fn programs_that_the_kernel_refuses_leave_the_old_ones_in_place() {
     }
 }
 
-/// Opens 16 connections to a published port and 16 to the VIP. Returns how many of each reach the task on the second node.
+/// Opens 16 connections to a published port and 16 to the VIP. Returns how many of each reach the task on the
+/// second node.
 fn reach_the_second_node(lab: &Lab, port: u16) -> [usize; 2] {
     let task = &lab.containers[2].space;
     let ways = [

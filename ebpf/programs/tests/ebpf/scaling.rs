@@ -1,5 +1,5 @@
-//! Tests that connections stay with their task while the service is scaled and the nodes get the new tables one by one. The same must
-//! hold when the floating IP moves or its holder dies.
+//! Tests that connections stay with their task while the service is scaled and the nodes get the new tables
+//! one by one. The same must hold when the floating IP moves or its holder dies.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
@@ -177,7 +177,8 @@ fn connections_outlive_a_service_that_grows_fourfold() {
     }
 }
 
-/// The entry node knows a new task first, and sends connections to that task's node. That node gives them to an old task of any rank.
+/// The entry node knows a new task first, and sends connections to that task's node. That node gives them to
+/// an old task of any rank.
 #[test]
 fn connections_that_begin_while_tables_differ_go_on() {
     let mut lab = lab();
@@ -275,7 +276,8 @@ fn routes(lab: &Lab) -> usize {
     lab.nodes.iter().map(count).sum()
 }
 
-/// Announces the displaced flows and makes the nodes forget that their ports changed, so that only routes lead to these flows.
+/// Announces the displaced flows and makes the nodes forget that their ports changed, so that only routes
+/// lead to these flows.
 fn settle(lab: &mut Lab) {
     let announced = announce_flows(lab);
     let has_arrived = (0..500).any(|_| {
@@ -324,7 +326,8 @@ fn datagrams_stay_with_their_task_too() {
         enter_at(&mut lab, (node + 1) % 3);
         assert_same_tasks(&flows, &format!("told up to node {}", node + 1));
     }
-    // New flows begin while all nodes search their history. All flows must continue after the search has ended.
+    // New flows begin while all nodes search their history. All flows must continue after the search has
+    // ended.
     flows.extend(open(&lab, CONNECTIONS));
     assert!(flows[CONNECTIONS..].iter().any(|(_, task)| *task >= 6));
     assert_same_tasks(&flows, "the rows are new");

@@ -1,5 +1,5 @@
-//! Tests a client or load balancer that connects to several nodes at once from the same source port. The task must see separate
-//! connections, and each connection must get its own replies.
+//! Tests a client or load balancer that connects to several nodes at once from the same source port. The task
+//! must see separate connections, and each connection must get its own replies.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -40,7 +40,8 @@ fn publish(lab: &mut Lab, tasks: u8) {
     ];
 }
 
-/// Starts a server that sends the client address that it sees, and then echoes lines. Each datagram gets that address as its reply.
+/// Starts a server that sends the client address that it sees, and then echoes lines. Each datagram gets that
+/// address as its reply.
 fn echo(space: &crate::netns::NetNs) {
     let (listener, socket) = space.run(|| {
         let any = (Ipv4Addr::UNSPECIFIED, 80);
@@ -155,7 +156,8 @@ fn connections_from_one_port_to_several_nodes_are_several_to_the_task() {
     assert_eq!(lab.nodes[0].drops(DropReason::FlowCollision), 0);
 }
 
-/// The task closes first, so its socket is in TIME_WAIT. It would mistake a new connection with the same tuple for the old one.
+/// The task closes first, so its socket is in TIME_WAIT. It would mistake a new connection with the same
+/// tuple for the old one.
 #[test]
 fn a_port_that_was_used_towards_another_node_just_now_connects_at_once() {
     let mut lab = lab();
@@ -205,7 +207,8 @@ fn datagrams_from_one_port_to_several_nodes_are_answered_by_each() {
 #[test]
 fn refusals_reach_the_socket_whose_port_the_task_does_not_see() {
     let lab = lab();
-    // One socket for all nodes: a program that another test is starting may hold a closed socket, and so its port, for a moment.
+    // One socket for all nodes: a program that another test is starting may hold a closed socket, and so its
+    // port, for a moment.
     let socket = lab.client.run(|| UdpSocket::bind("0.0.0.0:40001")).expect("bind");
     for node in NODES {
         let error = lab.client.run(|| {

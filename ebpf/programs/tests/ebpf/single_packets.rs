@@ -1,4 +1,6 @@
-//! Sends single packets to containers, virtual IPs, published ports and the outside. Each test checks the packet's destination and contents, and any reply or drop reason. One test limits the size of the programs for the kernel's verifier. See `floating_ip_packets.rs` for floating IPs.
+//! Sends single packets to containers, virtual IPs, published ports and the outside. Each test checks the
+//! packet's destination and contents, and any reply or drop reason. One test limits the size of the programs
+//! for the kernel's verifier. See `floating_ip_packets.rs` for floating IPs.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -533,7 +535,8 @@ fn truncated_packets_change_nothing_and_are_counted() {
         let outcome = lab.nodes[0]
             .with(|d| d.test_run(Program::Container, &packet))
             .expect("run");
-        // Fourteen bytes of TCP are enough for the translation, because they do not include the checksum field.
+        // Fourteen bytes of TCP are enough for the translation, because they do not include the checksum
+        // field.
         let refused = matches!(
             outcome.verdict,
             Verdict::Drop(DropReason::Malformed | DropReason::RewriteFailed)
@@ -542,7 +545,8 @@ fn truncated_packets_change_nothing_and_are_counted() {
     }
 }
 
-/// A program's load time grows with the number of instructions that the verifier processes. `src/bin/datapath/global.rs` helps to reduce it.
+/// A program's load time grows with the number of instructions that the verifier processes.
+/// `src/bin/datapath/global.rs` helps to reduce it.
 #[test]
 fn programs_stay_small() {
     let mut lab = lab();

@@ -1,7 +1,7 @@
 //! Tests that the eBPF programs do not need more stack than older kernels allow.
 //!
-//! Kernels before 6.8 round each frame up to 32 bytes, newer ones to 16 (check_max_stack_depth in kernel/bpf/verifier.c). So an older
-//! kernel may refuse a program that a newer one loads.
+//! Kernels before 6.8 round each frame up to 32 bytes, newer ones to 16 (check_max_stack_depth in
+//! kernel/bpf/verifier.c). So an older kernel may refuse a program that a newer one loads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,8 @@ struct Function {
     calls: BTreeSet<Location>,
 }
 
-/// The relocation target of the call at each offset: a function, or a section plus the offset in the call instruction.
+/// The relocation target of the call at each offset: a function, or a section plus the offset in the call
+/// instruction.
 type Targets = BTreeMap<u64, (usize, Option<u64>)>;
 
 /// Frame and calls of a function.

@@ -1,5 +1,5 @@
-//! Tests a SYN flood over the wire against a published port: open connections go on, and nearly all new clients get in. See
-//! `flow_table_pressure.rs` for floods of single test packets.
+//! Tests a SYN flood over the wire against a published port: open connections go on, and nearly all new
+//! clients get in. See `flow_table_pressure.rs` for floods of single test packets.
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -43,7 +43,8 @@ fn first_packet(client: u32) -> Vec<u8> {
     frame.bytes()
 }
 
-/// Turns a SYN into that of another connection with the same checksum: the port grows, and the sequence number shrinks by as much.
+/// Turns a SYN into that of another connection with the same checksum: the port grows, and the sequence
+/// number shrinks by as much.
 fn change(frame: &mut [u8]) {
     const PORT: usize = 14 + 20;
     const SEQUENCE: usize = PORT + 6;
@@ -95,7 +96,8 @@ fn send_flood(space: &NetNs, frames: &mut [Vec<u8>], max_rate: f64, over: &Atomi
     })
 }
 
-/// Sends frames with one system call, and returns how many were sent. A frame that does not fit into the queue is lost.
+/// Sends frames with one system call, and returns how many were sent. A frame that does not fit into the
+/// queue is lost.
 fn send(socket: &OwnedFd, frames: &[Vec<u8>]) -> u64 {
     let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(frames.len(), None);
     let slices: Vec<_> = frames.iter().map(|frame| [IoSlice::new(frame)]).collect();
@@ -136,7 +138,8 @@ fn accept_all(listener: &TcpListener, clients: Vec<TcpStream>) -> Vec<Pair> {
 fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
     let _lock = crate::traffic_generator::lock_cpus();
     let (mut lab, listener, mut pairs) = lab_in_use();
-    // The node gets a route to the fake clients, as on any network. Otherwise it would send ARP requests for each of them.
+    // The node gets a route to the fake clients, as on any network. Otherwise it would send ARP requests for
+    // each of them.
     lab.nodes[0].space.ip(&format!("route add default via {CLIENT}"));
     let mut frames: Vec<Vec<u8>> = (0..CLIENTS).map(first_packet).collect();
     let over = AtomicBool::new(false);

@@ -1,4 +1,5 @@
-//! Sends constant traffic for `restarts.rs`. Counts lost UDP packets, failed or late connections, and retransmitted TCP segments.
+//! Sends constant traffic for `restarts.rs`. Counts lost UDP packets, failed or late connections, and
+//! retransmitted TCP segments.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -102,7 +103,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// `rate` is the number of datagrams per second on each route. Each route also has one long connection and many short ones.
+    /// `rate` is the number of datagrams per second on each route. Each route also has one long connection
+    /// and many short ones.
     pub fn start(routes: &[Route<'_>], rate: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let lanes: Vec<Lane> = routes.iter().map(|route| Lane::open(route, &stop)).collect();
@@ -177,7 +179,8 @@ impl Lane {
     }
 }
 
-/// Sends numbered datagrams on all sockets, paced each millisecond to match `rate`. Returns how many each socket sent.
+/// Sends numbered datagrams on all sockets, paced each millisecond to match `rate`. Returns how many each
+/// socket sent.
 fn send(sockets: &[Arc<UdpSocket>], rate: u64, stop: &AtomicBool) -> Vec<u64> {
     let begin = Datapath::now().expect("a clock");
     let mut sent = 0_u64;
@@ -186,7 +189,8 @@ fn send(sockets: &[Arc<UdpSocket>], rate: u64, stop: &AtomicBool) -> Vec<u64> {
         // On a busy machine, the sender can be many seconds behind.
         while sent < due && !stop.load(Ordering::Relaxed) {
             for socket in sockets {
-                // An error here reports that the previous datagram was rejected. That datagram already counts as lost.
+                // An error here reports that the previous datagram was rejected. That datagram already counts
+                // as lost.
                 if socket.send(&sent.to_ne_bytes()).is_err() {
                     socket.send(&sent.to_ne_bytes()).expect("send");
                 }
@@ -198,7 +202,8 @@ fn send(sockets: &[Arc<UdpSocket>], rate: u64, stop: &AtomicBool) -> Vec<u64> {
     vec![sent; sockets.len()]
 }
 
-/// Counts the different datagrams that come back. Returns when all have arrived, or after [`TIMEOUT`] of silence at the end.
+/// Counts the different datagrams that come back. Returns when all have arrived, or after [`TIMEOUT`] of
+/// silence at the end.
 fn receive(socket: &UdpSocket, sent: &OnceLock<u64>) -> u64 {
     socket.set_read_timeout(Some(POLL_INTERVAL)).expect("timeout");
     let mut seen = std::collections::HashSet::new();
@@ -267,7 +272,8 @@ fn send_lines(stream: TcpStream, stop: &AtomicBool) -> (u32, Vec<String>) {
     (retransmitted(lines.get_ref()), broken)
 }
 
-/// Waits until no other test fills the CPUs. A file lock works between threads, and between the processes of nextest.
+/// Waits until no other test fills the CPUs. A file lock works between threads, and between the processes of
+/// nextest.
 pub fn lock_cpus() -> std::fs::File {
     let file = std::fs::File::open("/proc/self/exe").expect("open this program");
     file.lock().expect("lock this program");

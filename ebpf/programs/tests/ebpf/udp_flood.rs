@@ -1,5 +1,5 @@
-//! Tests a flood of new UDP flows from one sender. Flows of other senders must survive the flood while they wait for their first
-//! reply.
+//! Tests a flood of new UDP flows from one sender. Flows of other senders must survive the flood while they
+//! wait for their first reply.
 
 use std::net::{Ipv4Addr, UdpSocket};
 

@@ -1,5 +1,6 @@
-//! Servers and clients that run inside the containers of these tests. One server reports the client address that it sees. The clients
-//! ping, transfer large amounts of data, or check that a connection is refused at once.
+//! Servers and clients that run inside the containers of these tests. One server reports the client address
+//! that it sees. The clients ping, transfer large amounts of data, or check that a connection is refused at
+//! once.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
@@ -88,7 +89,8 @@ pub fn fetch_from(space: &NetNs, port: u16, to: Ipv4Addr, to_port: u16) -> std::
     Ok(output)
 }
 
-/// Connects from this source port. The port may be shared with connections to other destinations, and with closed connections.
+/// Connects from this source port. The port may be shared with connections to other destinations, and with
+/// closed connections.
 pub fn connect_from(space: &NetNs, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Result<TcpStream> {
     // A connection to the same destination that was just closed exists until its last packet arrives.
     for _ in 0..100 {
@@ -216,7 +218,8 @@ pub fn set_dont_fragment(socket: &UdpSocket) {
     assert_eq!(result, 0);
 }
 
-/// Returns the number of retransmitted segments, without those that the peer received twice. A server that was not scheduled for a while has lost nothing.
+/// Returns the number of retransmitted segments, without those that the peer received twice. A server that
+/// was not scheduled for a while has lost nothing.
 pub fn retransmitted(stream: &TcpStream) -> u32 {
     let mut info = [0_u8; 232];
     let mut length = info.len() as libc::socklen_t;

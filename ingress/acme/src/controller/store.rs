@@ -1,4 +1,5 @@
-//! Stores certificates, orders and related data as secrets and configs of the swarm, with the labels of `core/inventory.rs`.
+//! Stores certificates, orders and related data as secrets and configs of the swarm, with the labels of
+//! `core/inventory.rs`.
 
 use std::sync::Arc;
 
@@ -50,7 +51,8 @@ impl CertificateStore {
             .propose_as_leader(Change::CreatePayload(change))
             .await
         {
-            // The name is derived from the content, so the same object is already stored: by another leader, or by an attempt whose response was lost.
+            // The name is derived from the content, so the same object is already stored: by another leader,
+            // or by an attempt whose response was lost.
             Err(ControlError::Refused(refused)) if refused.code() == Code::AlreadyExists => Ok(()),
             done => done.map(drop),
         }

@@ -1,4 +1,5 @@
-//! Reads the names and the validity period of a PEM certificate, and checks whether a private key matches it. The error messages are written for users.
+//! Reads the names and the validity period of a PEM certificate, and checks whether a private key matches it.
+//! The error messages are written for users.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,8 @@ pub struct Certificate {
     pub not_before: i64,
     /// Unix seconds.
     pub not_after: i64,
-    /// The id by which an ACME server knows the certificate (RFC 9773, 4.1). Empty if the certificate has no such id.
+    /// The id by which an ACME server knows the certificate (RFC 9773, 4.1). Empty if the certificate has no
+    /// such id.
     pub id: String,
 }
 

@@ -1,8 +1,9 @@
-//! Groups the host names that need certificates into sets. One certificate is ordered for each set. The names in a gateway router's
-//! `tls.domains` form one set. Without `tls.domains`, each name in the router's rule forms its own set.
+//! Groups the host names that need certificates into sets. One certificate is ordered for each set. The names
+//! in a gateway router's `tls.domains` form one set. Without `tls.domains`, each name in the router's rule
+//! forms its own set.
 //!
-//! A name belongs to the stack that has a route for it. No other stack can put that name into a set. So another stack's failing names
-//! cannot make the order for that name fail.
+//! A name belongs to the stack that has a route for it. No other stack can put that name into a set. So
+//! another stack's failing names cannot make the order for that name fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,8 @@ const MAX_NAMES: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DesiredCertificate {
     pub names: Names,
-    /// The stacks that need the certificate. A service without a stack counts as a stack. Only a certificate with a single name can have several owners.
+    /// The stacks that need the certificate. A service without a stack counts as a stack. Only a certificate
+    /// with a single name can have several owners.
     pub owners: BTreeSet<String>,
 }
 
@@ -117,7 +119,8 @@ fn group_by_owner(stacks: &BTreeMap<String, StackNames>) -> Vec<DesiredCertifica
     certificates
 }
 
-/// The owners of each name: the stacks that ask for it and have a route for it. If no stack has a route, all stacks that ask own it.
+/// The owners of each name: the stacks that ask for it and have a route for it. If no stack has a route, all
+/// stacks that ask own it.
 fn owners(stacks: &BTreeMap<String, StackNames>) -> BTreeMap<&str, BTreeSet<String>> {
     let routed: BTreeSet<&String> = stacks.values().flat_map(|requested| &requested.routed).collect();
     let mut owners: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! The swarm stores certificates and related data as secrets and configs. This file reads them by their labels:
+//! The swarm stores certificates and related data as secrets and configs. This file reads them by their
+//! labels:
 //!
 //! | label | on | meaning |
 //! |---|---|---|
@@ -89,8 +90,8 @@ pub struct StoredCertificate {
     pub version: u64,
     /// Unix seconds.
     pub created_at: i64,
-    /// The ACME server that issued the certificate, or [`IMPORTED`]. `None` for a user's own certificate, which Skep never renews or
-    /// removes.
+    /// The ACME server that issued the certificate, or [`IMPORTED`]. `None` for a user's own certificate,
+    /// which Skep never renews or removes.
     pub acme: Option<String>,
     pub parsed: Result<Arc<Certificate>, CertificateError>,
 }

@@ -1,4 +1,5 @@
-//! Decides which host names a certificate covers, including wildcards. Also chooses the name of the secret that stores a certificate.
+//! Decides which host names a certificate covers, including wildcards. Also chooses the name of the secret
+//! that stores a certificate.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,8 @@ pub fn from_title(title: &str) -> Names {
     names.map(str::to_string).collect()
 }
 
-/// The name of the secret or config for `what`, such as `gateway-shop.example.com-1f0c22ab`. Different `content` gives a different name.
+/// The name of the secret or config for `what`, such as `gateway-shop.example.com-1f0c22ab`. Different
+/// `content` gives a different name.
 pub fn object_name(kind: &str, what: &str, content: &[u8]) -> String {
     let is_allowed = |character: &char| character.is_ascii_alphanumeric() || "-.".contains(*character);
     let hash = hex::encode(&digest(&SHA256, content).as_ref()[..4]);

@@ -1,5 +1,6 @@
-//! Chooses the next request to the ACME server for one order. The choice depends only on the order's state at the server and on
-//! whether all gateways have the challenge responses, so a new leader makes the same choice.
+//! Chooses the next request to the ACME server for one order. The choice depends only on the order's state at
+//! the server and on whether all gateways have the challenge responses, so a new leader makes the same
+//! choice.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +55,8 @@ pub enum OrderAction<'a> {
     Fail(&'a OrderFailure),
 }
 
-/// `applied_index` is the Raft index that all reachable gateways have applied, or `None` if there is no gateway.
+/// `applied_index` is the Raft index that all reachable gateways have applied, or `None` if there is no
+/// gateway.
 pub fn next_action<'a>(
     state: &'a OrderState,
     responses: &[ChallengeResponse],
@@ -92,7 +94,9 @@ pub fn next_action<'a>(
     }
 }
 
-/// The lowest Raft index that the nodes with a gateway have applied, ignoring nodes that are down. `None` if no gateway runs, so that validation would fail. `tables` comes from [`skep_control::ManagerApi::applied_indexes`].
+/// The lowest Raft index that the nodes with a gateway have applied, ignoring nodes that are down. `None` if
+/// no gateway runs, so that validation would fail. `tables` comes from
+/// [`skep_control::ManagerApi::applied_indexes`].
 pub fn gateway_applied_index(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
     let gateway = gateway(state)?;
     let tasks = state

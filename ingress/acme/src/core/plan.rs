@@ -1,5 +1,6 @@
-//! Decides which certificates to order, renew or remove, and which orders to abandon or split. `rate_limit.rs` limits new orders. A
-//! host name is never in two orders at once. Nothing is ordered for a name that a user's own certificate covers.
+//! Decides which certificates to order, renew or remove, and which orders to abandon or split.
+//! `rate_limit.rs` limits new orders. A host name is never in two orders at once. Nothing is ordered for a
+//! name that a user's own certificate covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,7 +148,8 @@ impl<'s, 'a> Planner<'s, 'a> {
         self.is_covered(name, |stored| stored.acme.is_none())
     }
 
-    /// Sets of names that need an order. Names that are already in one of `orders` are omitted, so the others do not wait for them.
+    /// Sets of names that need an order. Names that are already in one of `orders` are omitted, so the others
+    /// do not wait for them.
     fn unordered(&self, orders: &[&Order]) -> Vec<Names> {
         let taken: BTreeSet<&String> = orders.iter().flat_map(|order| &order.names).collect();
         let sets = self.input.desired.iter().map(|desired| -> Names {
@@ -158,7 +160,8 @@ impl<'s, 'a> Planner<'s, 'a> {
             .collect()
     }
 
-    /// The steps for those entries of `due` that the rate limit admits. Each entry is a set of names, with its stored order if there is one.
+    /// The steps for those entries of `due` that the rate limit admits. Each entry is a set of names, with
+    /// its stored order if there is one.
     fn admitted_steps(&self, due: Vec<(Names, Option<&'a Order>)>) -> Vec<Step<'a>> {
         let PlanInput {
             now,
@@ -199,7 +202,8 @@ impl<'s, 'a> Planner<'s, 'a> {
             .any(|stored| self.is_valid(stored) && predicate(stored))
     }
 
-    /// Whether the certificate is valid. Certificates of a staging server count only while the swarm orders from such a server.
+    /// Whether the certificate is valid. Certificates of a staging server count only while the swarm orders
+    /// from such a server.
     fn is_valid(&self, stored: &StoredCertificate) -> bool {
         let is_staged = stored.acme.as_deref().is_some_and(is_staging);
         let is_for_tests = is_staged && !self.input.server.is_some_and(is_staging);
@@ -215,7 +219,8 @@ impl<'s, 'a> Planner<'s, 'a> {
             || certificate.is_ok_and(|certificate| self.input.now < renew_at(certificate, window))
     }
 
-    /// Partitions the orders into those to continue and those to abandon. The parts of a split order take precedence over the original, which still exists if the previous leader did not remove it in time.
+    /// Partitions the orders into those to continue and those to abandon. The parts of a split order take
+    /// precedence over the original, which still exists if the previous leader did not remove it in time.
     fn partition_orders(&self) -> (Vec<&'a Order>, Vec<&'a Order>) {
         let mut orders: Vec<&Order> = self.input.inventory.orders.iter().collect();
         orders.sort_by_key(|order| (!order.progress.is_in_flight(), order.names.len(), &order.id));
@@ -231,7 +236,9 @@ impl<'s, 'a> Planner<'s, 'a> {
         })
     }
 
-    /// Whether an order is still needed. A placed order continues while any of its names is needed, which avoids a second order for those names. An order that is not placed yet must also lie within one desired certificate.
+    /// Whether an order is still needed. A placed order continues while any of its names is needed, which
+    /// avoids a second order for those names. An order that is not placed yet must also lie within one
+    /// desired certificate.
     fn is_needed(&self, order: &Order) -> bool {
         let index_of = |name: &String| self.desired_index.get(name.as_str());
         let is_open = |name: &String| self.is_missing(name) || self.may_be_renewing(order, name);
@@ -249,7 +256,8 @@ impl<'s, 'a> Planner<'s, 'a> {
             && (order.progress.is_in_flight() || is_within())
     }
 
-    /// A new leader does not know yet whether the server requested an early renewal. It keeps the order until it has queried the server.
+    /// A new leader does not know yet whether the server requested an early renewal. It keeps the order until
+    /// it has queried the server.
     fn may_be_renewing(&self, order: &Order, name: &str) -> bool {
         let is_unqueried = |stored: &StoredCertificate| {
             stored.version < order.version
@@ -263,7 +271,8 @@ impl<'s, 'a> Planner<'s, 'a> {
         !self.is_covered(name, |stored| self.is_fresh(stored) && !is_unqueried(stored))
     }
 
-    /// Whether a certificate that Skep ordered can be removed: all gateways have better ones for its names, or it has expired and its names are no longer needed.
+    /// Whether a certificate that Skep ordered can be removed: all gateways have better ones for its names,
+    /// or it has expired and its names are no longer needed.
     fn is_obsolete(&self, stored: &StoredCertificate) -> bool {
         let (Some(_), Ok(certificate)) = (&stored.acme, &stored.parsed) else {
             return false;

@@ -1,11 +1,13 @@
-//! Tracks the progress of a certificate order: its state at the ACME server, its failures, and the time of the next attempt. The
-//! progress is stored as a label of the order's secret, so another leader can continue the order.
+//! Tracks the progress of a certificate order: its state at the ACME server, its failures, and the time of
+//! the next attempt. The progress is stored as a label of the order's secret, so another leader can continue
+//! the order.
 
 use serde::{Deserialize, Serialize};
 
 use super::names::Names;
 
-/// Seconds between retries of a failed order. The last value repeats. Let's Encrypt allows five failures per name and hour.
+/// Seconds between retries of a failed order. The last value repeats. Let's Encrypt allows five failures per
+/// name and hour.
 const RETRY_DELAYS: [i64; 6] = [60, 300, 900, 3600, 4 * 3600, 12 * 3600];
 /// The longest retry delay that a server may request, in seconds.
 const MAX_RETRY_AFTER: i64 = 7 * 24 * 3600;
@@ -27,7 +29,8 @@ pub struct Progress {
     pub error: String,
     /// The earliest time for the next attempt, in Unix seconds.
     pub next_at: i64,
-    /// The names that the server rejected in the last attempt. Empty if the server named none. `None` if the failure was not about names.
+    /// The names that the server rejected in the last attempt. Empty if the server named none. `None` if the
+    /// failure was not about names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<Names>,
 }
@@ -53,7 +56,8 @@ impl Progress {
         }
     }
 
-    /// The progress after the order has failed. `retry_at` is the earliest retry time that the server requested, in Unix seconds.
+    /// The progress after the order has failed. `retry_at` is the earliest retry time that the server
+    /// requested, in Unix seconds.
     pub fn failed(&self, error: &str, now: i64, retry_at: Option<i64>) -> Progress {
         let delay = RETRY_DELAYS[(self.failures as usize).min(RETRY_DELAYS.len() - 1)];
         let retry_at = retry_at.unwrap_or(0).min(now + MAX_RETRY_AFTER);
@@ -69,7 +73,9 @@ impl Progress {
         }
     }
 
-    /// Splits a failed order for `names`, so that failing names do not block the others. Each rejected name gets its own order and keeps its backoff. The rest is retried immediately. If the server did not say which names it rejected, the set is halved. Returns an empty list if the order is not split.
+    /// Splits a failed order for `names`, so that failing names do not block the others. Each rejected name
+    /// gets its own order and keeps its backoff. The rest is retried immediately. If the server did not say
+    /// which names it rejected, the set is halved. Returns an empty list if the order is not split.
     pub fn split(&self, names: &Names) -> Vec<(Names, Progress)> {
         let is_due = names.len() > 1 && self.failures >= SPLIT_AFTER_FAILURES && !self.is_in_flight();
         let Some(refused) = self.refused.as_ref().filter(|_| is_due) else {

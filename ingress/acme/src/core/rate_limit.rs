@@ -1,5 +1,6 @@
-//! Limits how many orders may be sent to the ACME server now, and chooses which orders go first. The swarm has only one ACME account,
-//! so each stack gets a share of the account's limits. A stack gets a smaller share if its orders fail.
+//! Limits how many orders may be sent to the ACME server now, and chooses which orders go first. The swarm
+//! has only one ACME account, so each stack gets a share of the account's limits. A stack gets a smaller
+//! share if its orders fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +10,14 @@ use super::names::Names;
 
 /// The short-term limit: a number of orders, and the seconds within which they may be sent.
 const BURST_LIMIT: (usize, i64) = (20, 60);
-/// The long-term limit: a number of orders, and the seconds within which they may be sent. Let's Encrypt allows 300 in three hours.
+/// The long-term limit: a number of orders, and the seconds within which they may be sent. Let's Encrypt
+/// allows 300 in three hours.
 const SUSTAINED_LIMIT: (usize, i64) = (250, 3 * 3600);
-/// For every this many orders that a stack sends, it must leave one order of [`SUSTAINED_LIMIT`] to other stacks. A single stack can thus send 200.
+/// For every this many orders that a stack sends, it must leave one order of [`SUSTAINED_LIMIT`] to other
+/// stacks. A single stack can thus send 200.
 const ORDERS_PER_RESERVE: usize = 4;
-/// For each order that yields no certificate, a stack must leave this many orders to other stacks. A single stack can thus fail 84 times.
+/// For each order that yields no certificate, a stack must leave this many orders to other stacks. A single
+/// stack can thus fail 84 times.
 const RESERVE_PER_FAILURE: usize = 2;
 
 /// An order that was sent to the server, whether it was accepted or not.
@@ -53,7 +57,8 @@ impl Attempt {
     }
 }
 
-/// Reconstructs the attempts that a new leader can still see: the last one of each order, and one for each certificate.
+/// Reconstructs the attempts that a new leader can still see: the last one of each order, and one for each
+/// certificate.
 pub fn recover_attempts(inventory: &Inventory, desired: &[DesiredCertificate]) -> Vec<Attempt> {
     let owners = desired.iter().flat_map(|certificate| {
         certificate
@@ -82,7 +87,8 @@ pub fn recover_attempts(inventory: &Inventory, desired: &[DesiredCertificate]) -
     attempts.collect()
 }
 
-/// Selects the orders that may be sent now, each with the stack that it counts against. The stack with the lowest usage goes first.
+/// Selects the orders that may be sent now, each with the stack that it counts against. The stack with the
+/// lowest usage goes first.
 pub fn admit<'a, T>(
     mut waiting: Vec<Candidate<'a, T>>,
     attempts: &[Attempt],

@@ -1,5 +1,5 @@
-//! Decides when to renew a certificate: within the window that the ACME server suggests (ARI, RFC 9773), or else after two thirds of
-//! the certificate's lifetime.
+//! Decides when to renew a certificate: within the window that the ACME server suggests (ARI, RFC 9773), or
+//! else after two thirds of the certificate's lifetime.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ pub struct Renewal {
     pub refresh_at: i64,
 }
 
-/// When to renew a certificate, in Unix seconds. Certificates with the same window are spread over it. Every leader computes the same
-/// time.
+/// When to renew a certificate, in Unix seconds. Certificates with the same window are spread over it. Every
+/// leader computes the same time.
 pub fn renew_at(certificate: &Certificate, window: Option<(i64, i64)>) -> i64 {
     let Certificate {
         not_before,

@@ -1,8 +1,8 @@
-//! Reads the settings for ordering certificates: `skep.gateway.acme`, `skep.gateway.email` and `skep.gateway.acme-ca`. Also lists the
-//! reasons that prevent ordering, such as "port 443 is not published".
+//! Reads the settings for ordering certificates: `skep.gateway.acme`, `skep.gateway.email` and
+//! `skep.gateway.acme-ca`. Also lists the reasons that prevent ordering, such as "port 443 is not published".
 //!
-//! Host names are sent to Let's Encrypt only after the user has asked for certificates, because each certificate makes its names
-//! public.
+//! Host names are sent to Let's Encrypt only after the user has asked for certificates, because each
+//! certificate makes its names public.
 
 use bytes::Bytes;
 use skep_model::{Protocol, PublishMode, Service};

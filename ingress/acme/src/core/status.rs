@@ -1,5 +1,6 @@
-//! Builds the rows of `skep gateway certificate ls`. There is a row for each certificate, each order, and each host name that has
-//! neither. Rows also show problems. The column names are in `agent/cli/src/commands/gateway/certificate.rs`.
+//! Builds the rows of `skep gateway certificate ls`. There is a row for each certificate, each order, and
+//! each host name that has neither. Rows also show problems. The column names are in
+//! `agent/cli/src/commands/gateway/certificate.rs`.
 
 use std::collections::BTreeSet;
 
@@ -246,7 +247,8 @@ mod tests {
         );
     }
 
-    /// An order still exists for a moment after its certificate is stored. A renewal order is newer than the certificate.
+    /// An order still exists for a moment after its certificate is stored. A renewal order is newer than the
+    /// certificate.
     #[test]
     fn an_order_is_shown_until_its_certificate_is_there() {
         let names = from_title("shop.example.com");

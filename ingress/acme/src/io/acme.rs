@@ -1,6 +1,6 @@
-//! The ACME client (RFC 8555) for servers such as Let's Encrypt. It handles accounts, orders, challenges (http-01 and tls-alpn-01) and
-//! renewal times (RFC 9773). Errors quote the server's message. Each call is one step of an order, and `core/order_status.rs` chooses the
-//! next step.
+//! The ACME client (RFC 8555) for servers such as Let's Encrypt. It handles accounts, orders, challenges
+//! (http-01 and tls-alpn-01) and renewal times (RFC 9773). Errors quote the server's message. Each call is
+//! one step of an order, and `core/order_status.rs` chooses the next step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,8 +49,8 @@ impl AcmeError {
         self.has_kind(&["accountDoesNotExist"])
     }
 
-    /// Whether the error concerns the server or the account, so that any other order would fail too. Rate limits and internal errors do
-    /// not count, because a single name can cause them.
+    /// Whether the error concerns the server or the account, so that any other order would fail too. Rate
+    /// limits and internal errors do not count, because a single name can cause them.
     pub fn affects_all_orders(&self) -> bool {
         !matches!(self, AcmeError::Refused { .. }) || self.is_unknown_account()
     }
@@ -296,7 +296,8 @@ impl Acme {
         self.validating.remove(url);
     }
 
-    /// The server's suggested renewal window for a certificate, and the seconds until it should be queried again. `None`: the server does not support ARI.
+    /// The server's suggested renewal window for a certificate, and the seconds until it should be queried
+    /// again. `None`: the server does not support ARI.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.

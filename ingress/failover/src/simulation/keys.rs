@@ -1,5 +1,6 @@
 //! Tests the rotation of the probes' key, in the same steps as the managers use
-//! (`skep_orchestrator::network::probe_key`). A step begins when all running nodes have completed the previous step.
+//! (`skep_orchestrator::network::probe_key`). A step begins when all running nodes have completed the
+//! previous step.
 
 use std::time::Duration;
 

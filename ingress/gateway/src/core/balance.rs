@@ -1,13 +1,13 @@
-//! Chooses the task for a request. Of two random tasks, the one with fewer open requests wins. With sticky sessions, the client's
-//! cookie names the task.
+//! Chooses the task for a request. Of two random tasks, the one with fewer open requests wins. With sticky
+//! sessions, the client's cookie names the task.
 
 use http::HeaderMap;
 use http::header::COOKIE;
 
 /// Chooses an index below `count`. Returns `None` only if `count` is 0.
 ///
-/// `load` returns a task's open requests, or `None` for a task to avoid. If all tasks are to be avoided, any task may be chosen, because
-/// trying is better than refusing.
+/// `load` returns a task's open requests, or `None` for a task to avoid. If all tasks are to be avoided, any
+/// task may be chosen, because trying is better than refusing.
 pub fn choose(count: usize, random: u64, load: impl Fn(usize) -> Option<u32>) -> Option<usize> {
     let count = u64::try_from(count).ok().filter(|count| *count > 0)?;
     let first = (random >> 32) % count;

@@ -17,7 +17,8 @@ pub struct Chain {
     trusted: TrustedProxies,
 }
 
-/// The state of one request in the chain. Keep this value until the client has the complete response, because `inflightreq` counts the request until it is dropped.
+/// The state of one request in the chain. Keep this value until the client has the complete response, because
+/// `inflightreq` counts the request until it is dropped.
 #[derive(Debug, Default)]
 pub struct ChainRun {
     chain: Chain,
@@ -34,7 +35,8 @@ pub struct ChainRun {
 pub enum Step {
     /// Send this response to the client.
     Reply(Reply),
-    /// Send this subrequest, pass its response to [`ChainRun::answered`], and then call [`ChainRun::next`] again.
+    /// Send this subrequest, pass its response to [`ChainRun::answered`], and then call [`ChainRun::next`]
+    /// again.
     Subrequest(Subrequest),
     /// Forward the request to a task, with these changes.
     Forward(RequestChanges),
@@ -67,7 +69,8 @@ impl Chain {
             .any(|middleware| middleware.restricts_access())
     }
 
-    /// Whether [`ChainRun::next`] has to check a password, which takes from milliseconds to half a second. Such a call must run on a blocking thread. False once the password is known to be right.
+    /// Whether [`ChainRun::next`] has to check a password, which takes from milliseconds to half a second.
+    /// Such a call must run on a blocking thread. False once the password is known to be right.
     pub fn is_slow(&self, request: &Request<'_>) -> bool {
         self.middlewares
             .iter()
@@ -122,7 +125,8 @@ impl ChainRun {
         self.subresponse = Some(response);
     }
 
-    /// Returns the changes to apply to a response with this status and these headers. The response is the task's, or the gateway's own 502, 503 or 504.
+    /// Returns the changes to apply to a response with this status and these headers. The response is the
+    /// task's, or the gateway's own 502, 503 or 504.
     pub fn response(&self, status: StatusCode, headers: &HeaderMap) -> ResponseChanges {
         let mut passed = ResponseContext {
             status,
@@ -137,7 +141,8 @@ impl ChainRun {
         passed.changes
     }
 
-    /// Normalizes the path, so that tasks get the same path that the rules matched (see [`path`]). Returns false for a path that no rule accepts.
+    /// Normalizes the path, so that tasks get the same path that the rules matched (see [`path`]). Returns
+    /// false for a path that no rule accepts.
     fn clean_path(&mut self, request: &Request<'_>) -> bool {
         let written = request.path_and_query;
         let Some(clean) = path::clean(written.path()) else {

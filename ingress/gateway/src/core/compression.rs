@@ -8,7 +8,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use super::framing;
 use super::request::HeaderEdit;
 
-/// The smallest response that is compressed, in bytes, as in Traefik. Shorter responses fit into one packet anyway.
+/// The smallest response that is compressed, in bytes, as in Traefik. Shorter responses fit into one packet
+/// anyway.
 const MIN_COMPRESS_SIZE: u64 = 1024;
 /// Suffixes of the content types outside `text/` that are not already compressed.
 const COMPRESSIBLE_SUFFIXES: [&str; 11] = [
@@ -55,7 +56,8 @@ pub fn should_compress(status: StatusCode, response: &HeaderMap) -> bool {
         && !items(response, CACHE_CONTROL).any(|item| item.eq_ignore_ascii_case("no-transform"))
 }
 
-/// Returns the header changes for a response that passes [`should_compress`]. `Vary` is always set, because caches must know that other clients may get other bytes.
+/// Returns the header changes for a response that passes [`should_compress`]. `Vary` is always set, because
+/// caches must know that other clients may get other bytes.
 pub fn edits(response: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
     let mut edits = Vec::new();
     if !items(response, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {

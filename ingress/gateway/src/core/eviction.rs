@@ -1,5 +1,5 @@
-//! Chooses what to evict when the gateway is full: the connections and requests that have waited longest. A client that uses no more
-//! than its share of the limit loses nothing.
+//! Chooses what to evict when the gateway is full: the connections and requests that have waited longest. A
+//! client that uses no more than its share of the limit loses nothing.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,7 +17,9 @@ pub struct Consumer {
 
 /// Returns the positions of the entries to evict, so that the others use at most `limit` bytes.
 ///
-/// A client's share is half of `limit` divided by the number of clients. Without the halving, among a thousand addresses that each hold one idle connection, a browser that loads a page would be the only client above its share.
+/// A client's share is half of `limit` divided by the number of clients. Without the halving, among a
+/// thousand addresses that each hold one idle connection, a browser that loads a page would be the only
+/// client above its share.
 pub fn evict(consumers: &[Consumer], limit: u64) -> Vec<usize> {
     let mut used = HashMap::<Source, u64>::new();
     for consumer in consumers {

@@ -1,6 +1,7 @@
-//! Sets the headers that tell a task about the client: `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host`, `X-Real-Ip` and so
-//! on. These headers are removed from a request unless it comes from a trusted proxy (setting `skep.gateway.trusted-ips`). This file
-//! also removes the hop-by-hop headers that `Connection` names (RFC 9110, 7.6.1), and joins HTTP/2 cookies into one header.
+//! Sets the headers that tell a task about the client: `X-Forwarded-For`, `X-Forwarded-Proto`,
+//! `X-Forwarded-Host`, `X-Real-Ip` and so on. These headers are removed from a request unless it comes from a
+//! trusted proxy (setting `skep.gateway.trusted-ips`). This file also removes the hop-by-hop headers that
+//! `Connection` names (RFC 9110, 7.6.1), and joins HTTP/2 cookies into one header.
 
 use std::net::IpAddr;
 
@@ -9,8 +10,8 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Version};
 use pingora_http::{RequestHeader, ResponseHeader};
 
-/// The headers that claim a request's origin: those of Traefik's `pkg/middlewares/forwardedheaders/forwarded_header.go`, and `forwarded`
-/// (RFC 7239).
+/// The headers that claim a request's origin: those of Traefik's
+/// `pkg/middlewares/forwardedheaders/forwarded_header.go`, and `forwarded` (RFC 7239).
 const FORWARDING_HEADERS: [&str; 14] = [
     "x-forwarded-for",
     "x-forwarded-host",
@@ -48,8 +49,8 @@ pub struct Origin<'a> {
 
 /// Changes the headers of a request, whose target must be a path already.
 ///
-/// pingora's own methods parse each name again, and keep a second list of names as the client spelled them. This function drops that
-/// list, so tasks always get names in lower case, as in HTTP/2.
+/// pingora's own methods parse each name again, and keep a second list of names as the client spelled them.
+/// This function drops that list, so tasks always get names in lower case, as in HTTP/2.
 pub fn edit_headers<T>(request: &mut RequestHeader, change: impl FnOnce(&mut HeaderMap) -> T) -> T {
     let (empty, ()) = http::Request::new(()).into_parts();
     let mut parts = Parts::from(std::mem::replace(request, empty.into()));
@@ -58,8 +59,8 @@ pub fn edit_headers<T>(request: &mut RequestHeader, change: impl FnOnce(&mut Hea
     result
 }
 
-/// Tells a task where the request came from. Existing forwarding headers are kept or extended, because [`remove_untrusted_headers`] has left only
-/// those of trusted proxies.
+/// Tells a task where the request came from. Existing forwarding headers are kept or extended, because
+/// [`remove_untrusted_headers`] has left only those of trusted proxies.
 pub fn set_forwarding_headers(headers: &mut HeaderMap, origin: &Origin<'_>) {
     let before = headers.get_all(FORWARDED_FOR).iter();
     let before: Vec<_> = before.map(HeaderValue::as_bytes).collect();
@@ -123,10 +124,11 @@ pub fn client_address(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpA
     client
 }
 
-/// Removes the headers that `Connection` names. `Connection` keeps only the options that the gateway itself obeys.
+/// Removes the headers that `Connection` names. `Connection` keeps only the options that the gateway itself
+/// obeys.
 ///
-/// Call this before the gateway or a middleware adds a header, or a client could remove that header by naming it. Headers that frame the
-/// request are never removed.
+/// Call this before the gateway or a middleware adds a header, or a client could remove that header by naming
+/// it. Headers that frame the request are never removed.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let values = headers.get_all(CONNECTION);
     let plain: [&[u8]; 4] = [b"keep-alive", b"close", b"upgrade", b"keep-alive, upgrade"];
@@ -163,7 +165,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     };
 }
 
-/// Browsers send each cookie in a header of its own over HTTP/2. Applications expect one header (RFC 9113, 8.2.3).
+/// Browsers send each cookie in a header of its own over HTTP/2. Applications expect one header (RFC 9113,
+/// 8.2.3).
 pub fn join_cookies(headers: &mut HeaderMap) {
     let lines = headers.get_all(COOKIE);
     if lines.iter().nth(1).is_none() {
@@ -180,9 +183,11 @@ pub fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Restores the client's `Upgrade` header in an HTTP/1 request to the task. pingora keeps it only for WebSocket, but `docker attach`, `kubectl exec` and Tailscale upgrade to other protocols.
+/// Restores the client's `Upgrade` header in an HTTP/1 request to the task. pingora keeps it only for
+/// WebSocket, but `docker attach`, `kubectl exec` and Tailscale upgrade to other protocols.
 ///
-/// An upgrade to HTTP itself or to TLS is not passed on: the client could then send requests that no rule has seen.
+/// An upgrade to HTTP itself or to TLS is not passed on: the client could then send requests that no rule has
+/// seen.
 pub fn restore_upgrade(client: &RequestHeader, headers: &mut HeaderMap) {
     let lines = client.headers.get_all(CONNECTION).into_iter();
     let mut options = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
@@ -215,7 +220,8 @@ pub fn adapt_response(response: &mut ResponseHeader, client: Version) {
     if response.version == Version::HTTP_10 {
         response.set_version(Version::HTTP_11);
     }
-    // An HTTP/1.0 client, such as nginx as a proxy, does not support chunked encoding. Closing the connection ends its response instead.
+    // An HTTP/1.0 client, such as nginx as a proxy, does not support chunked encoding. Closing the connection
+    // ends its response instead.
     if client == Version::HTTP_10 && response.remove_header(&TRANSFER_ENCODING).is_some() {
         response.remove_header(&CONTENT_LENGTH);
     }

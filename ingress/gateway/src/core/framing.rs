@@ -1,6 +1,6 @@
-//! Prevents request smuggling: a request that two programs could parse differently gets status 400. Examples are `Content-Length`
-//! together with `Transfer-Encoding`, several lengths, or an unknown transfer coding. A target that is not a path, and a missing or
-//! duplicate `Host`, are refused too.
+//! Prevents request smuggling: a request that two programs could parse differently gets status 400. Examples
+//! are `Content-Length` together with `Transfer-Encoding`, several lengths, or an unknown transfer coding. A
+//! target that is not a path, and a missing or duplicate `Host`, are refused too.
 
 use std::borrow::Cow;
 
@@ -11,8 +11,8 @@ use pingora_http::authority::{RawTargetAuthority, raw_target_authority};
 
 /// Returns the reason to reject a request, for the log, or `None` if the request is valid.
 ///
-/// `raw` returns the request's head as it arrived over HTTP/1. pingora's parsed head is not enough, because pingora drops a
-/// `Content-Length` beside `Transfer-Encoding`.
+/// `raw` returns the request's head as it arrived over HTTP/1. pingora's parsed head is not enough, because
+/// pingora drops a `Content-Length` beside `Transfer-Encoding`.
 pub fn rejection_reason<B: AsRef<[u8]>>(
     request: &RequestHeader,
     raw: impl FnOnce() -> B,
@@ -44,8 +44,8 @@ pub fn rejection_reason<B: AsRef<[u8]>>(
     None
 }
 
-/// Turns the target `http://example.com/path` into `/path` with the header `Host: example.com` (RFC 9112, 3.2.2), and gives an HTTP/2
-/// request its authority as `Host`. Later code then needs to read only `Host`.
+/// Turns the target `http://example.com/path` into `/path` with the header `Host: example.com` (RFC 9112,
+/// 3.2.2), and gives an HTTP/2 request its authority as `Host`. Later code then needs to read only `Host`.
 ///
 /// # Errors
 ///
@@ -79,7 +79,8 @@ pub fn normalize(request: &mut RequestHeader) -> Result<(), &'static str> {
     request.insert_header(HOST, host).map_err(failed)
 }
 
-/// Returns the name in the `Host` header, in lower case and without a port or trailing dot. Empty if there is none.
+/// Returns the name in the `Host` header, in lower case and without a port or trailing dot. Empty if there is
+/// none.
 pub fn host(headers: &HeaderMap) -> Cow<'_, str> {
     let host = headers
         .get(HOST)

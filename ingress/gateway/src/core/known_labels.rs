@@ -1,5 +1,5 @@
-//! Describes the known labels and whether the gateway supports them. Both the label parser and the table in `docs/reference/gateway-labels.md` use the
-//! list in `known_labels/list.rs`, so they always agree.
+//! Describes the known labels and whether the gateway supports them. Both the label parser and the table in
+//! `docs/reference/gateway-labels.md` use the list in `known_labels/list.rs`, so they always agree.
 
 mod list;
 
@@ -74,7 +74,8 @@ pub fn check_skep_label(key: &str) -> Result<(), String> {
     })
 }
 
-/// Returns the known key that is closest to `key`, with the user's names filled in. Used for the hint after a typo.
+/// Returns the known key that is closest to `key`, with the user's names filled in. Used for the hint after a
+/// typo.
 pub fn nearest(key: &str) -> Option<String> {
     let body = without_prefix(key);
     let kind = pattern(body);
@@ -131,8 +132,8 @@ pub fn markdown() -> String {
     table
 }
 
-/// Splits a key, known or not, into its section, the name that the user chose, and the rest. `traefik.http.` and `skep.http.` mean the
-/// same.
+/// Splits a key, known or not, into its section, the name that the user chose, and the rest. `traefik.http.`
+/// and `skep.http.` mean the same.
 pub fn parts(key: &str) -> (Section, &str, &str) {
     split(without_prefix(key))
 }

@@ -1,8 +1,9 @@
-//! Parses the labels of a service. The `traefik.*` labels mean the same as in Traefik's Swarm provider. The `skep.http.*` labels have
-//! the same grammar.
+//! Parses the labels of a service. The `traefik.*` labels mean the same as in Traefik's Swarm provider. The
+//! `skep.http.*` labels have the same grammar.
 //!
-//! [`ParsedLabels`] holds the result for one service, and `table/` combines the results of all services. `labels/group.rs` reports unknown
-//! labels ("there is no such label"), and `labels/traefik_v1.rs` handles labels of Traefik v1.
+//! [`ParsedLabels`] holds the result for one service, and `table/` combines the results of all services.
+//! `labels/group.rs` reports unknown labels ("there is no such label"), and `labels/traefik_v1.rs` handles
+//! labels of Traefik v1.
 
 mod group;
 mod names;
@@ -42,9 +43,11 @@ pub enum Exposure {
     Yes,
     /// The service has `traefik.enable=false`, or no label that asks for a route.
     No,
-    /// The service's labels name a router, but `traefik.enable` is absent. The service is served unless the gateway is strict.
+    /// The service's labels name a router, but `traefik.enable` is absent. The service is served unless the
+    /// gateway is strict.
     Implied,
-    /// The service's labels seem to ask for a route, but `traefik.enable` is invalid, or the labels are for Traefik v1.
+    /// The service's labels seem to ask for a route, but `traefik.enable` is invalid, or the labels are for
+    /// Traefik v1.
     Misconfigured,
 }
 
@@ -77,7 +80,8 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
     };
     let port = sorted.general.get("skep.http.port").map(String::as_str);
     let targets = targets::parse(&name, sorted.services, port, &mut problems);
-    // As in Traefik, a service without a router gets a default router, unless it only defines middlewares or has labels for v1.
+    // As in Traefik, a service without a router gets a default router, unless it only defines middlewares or
+    // has labels for v1.
     let has_port = targets.iter().any(|target| target.port.is_ok());
     let needs_no_router =
         sorted.routers.is_empty() && !has_port && (!sorted.middlewares.is_empty() || old.is_some());

@@ -1,5 +1,5 @@
-//! Counts each router's requests, with their results, durations and sizes in both directions. Each report to the agent contains only
-//! the counts since the previous report. The agent adds the reports up.
+//! Counts each router's requests, with their results, durations and sizes in both directions. Each report to
+//! the agent contains only the counts since the previous report. The agent adds the reports up.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ pub struct Meter {
     sent: AtomicU64,
 }
 
-/// One [`Meter`] for each router that exists or still has a request. Names come only from labels, so their number is limited.
+/// One [`Meter`] for each router that exists or still has a request. Names come only from labels, so their
+/// number is limited.
 #[derive(Debug, Default)]
 pub struct Meters {
     routers: Mutex<HashMap<Name, Arc<Meter>>>,
@@ -35,8 +36,8 @@ struct Name {
 }
 
 impl Meter {
-    /// Counts a request. `received` and `sent` are the sizes of the bodies in bytes. The duration of an upgraded connection (status 101)
-    /// is not counted.
+    /// Counts a request. `received` and `sent` are the sizes of the bodies in bytes. The duration of an
+    /// upgraded connection (status 101) is not counted.
     pub fn add(&self, status: u16, duration: Duration, received: u64, sent: u64) {
         let add = |counter: &AtomicU64, number| {
             counter.fetch_add(number, Ordering::Relaxed);
@@ -83,7 +84,8 @@ impl Meters {
         routers.entry(name).or_default().clone()
     }
 
-    /// Returns the counts since the last call. The caller must keep the result until the agent has received it.
+    /// Returns the counts since the last call. The caller must keep the result until the agent has received
+    /// it.
     pub fn take(&self) -> Vec<RouterCounts> {
         let others = self.unmatched.take().map(|counts| RouterCounts {
             counts,
@@ -92,7 +94,8 @@ impl Meters {
         let mut counted = Vec::from_iter(others);
         let mut routers = self.routers.lock();
         routers.retain(|name, meter| {
-            // Check this before reading the meter: if no other handle exists, no count can be added after the read.
+            // Check this before reading the meter: if no other handle exists, no count can be added after the
+            // read.
             let is_in_use = Arc::get_mut(meter).is_none();
             counted.extend(meter.take().map(|counts| RouterCounts {
                 router: name.router.clone(),

@@ -1,5 +1,6 @@
-//! Middlewares check or change a request on its way to a service. Examples are password checks, redirects and rate limits. Related
-//! kinds share a file, and `KINDS` lists all kinds. They behave as in Traefik's `pkg/middlewares`.
+//! Middlewares check or change a request on its way to a service. Examples are password checks, redirects and
+//! rate limits. Related kinds share a file, and `KINDS` lists all kinds. They behave as in Traefik's
+//! `pkg/middlewares`.
 //!
 //! An invalid middleware disables every route that uses it, so no route is served without its authentication.
 

@@ -1,11 +1,12 @@
-//! Normalizes the path of a request, so that nobody gets around a rule with `/%61dmin`, `//admin`, `/x/../admin`, `/x/..%2fadmin` or
-//! `/ADMIN`.
+//! Normalizes the path of a request, so that nobody gets around a rule with `/%61dmin`, `//admin`,
+//! `/x/../admin`, `/x/..%2fadmin` or `/ADMIN`.
 //!
-//! Traefik decodes needlessly encoded characters, then resolves `..`, `.` and `//` (`pkg/server/server_entrypoint_tcp.go`:
-//! `normalizePath`, `sanitizePath`). [`clean`] does the same, and both rules and tasks see the result. In Traefik, a path with an
-//! encoded slash or in upper case still bypasses the router for `/admin`. A server that reads this path as `/admin` then answers
-//! without a password. To prevent that, [`clean`] refuses `..` after an encoded slash. In addition, a router with access control
-//! matches a path if some server might read it as the protected path ([`RequestPath::loose`]).
+//! Traefik decodes needlessly encoded characters, then resolves `..`, `.` and `//`
+//! (`pkg/server/server_entrypoint_tcp.go`: `normalizePath`, `sanitizePath`). [`clean`] does the same, and
+//! both rules and tasks see the result. In Traefik, a path with an encoded slash or in upper case still
+//! bypasses the router for `/admin`. A server that reads this path as `/admin` then answers without a
+//! password. To prevent that, [`clean`] refuses `..` after an encoded slash. In addition, a router with
+//! access control matches a path if some server might read it as the protected path ([`RequestPath::loose`]).
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -16,7 +17,8 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 /// The path of one request, as rules see it.
 #[derive(Debug)]
 pub struct RequestPath<'a> {
-    /// The path, decoded except for reserved characters, as in Traefik: ``PathPrefix(`/foo bar`)`` matches `/foo%20bar`.
+    /// The path, decoded except for reserved characters, as in Traefik: ``PathPrefix(`/foo
+    /// bar`)`` matches `/foo%20bar`.
     pub exact: Cow<'a, str>,
     loose: OnceCell<Option<String>>,
 }
@@ -44,9 +46,12 @@ impl<'a> RequestPath<'a> {
     }
 }
 
-/// Decodes letters, digits and `-._~`, writes other percent escapes in upper case, and resolves `.`, `..` and `//` (RFC 3986, 6.2.2).
+/// Decodes letters, digits and `-._~`, writes other percent escapes in upper case, and resolves `.`, `..` and
+/// `//` (RFC 3986, 6.2.2).
 ///
-/// Returns `None` if the path has a disguised `..`, as in `/a/..%2fb`, `/a/..\b` or `/a/..;/b`, because some servers resolve it and others do not. Also returns `None` for an invalid escape such as `/%zz`, which Traefik rejects with 400.
+/// Returns `None` if the path has a disguised `..`, as in `/a/..%2fb`, `/a/..\b` or `/a/..;/b`, because some
+/// servers resolve it and others do not. Also returns `None` for an invalid escape such as `/%zz`, which
+/// Traefik rejects with 400.
 pub fn clean(path: &str) -> Option<Cow<'_, str>> {
     let bytes = path.as_bytes();
     let is_suspect = |at: usize| match bytes[at] {
@@ -76,7 +81,8 @@ pub fn clean(path: &str) -> Option<Cow<'_, str>> {
     })
 }
 
-/// Returns the path as seen by a server that decodes everything, treats `\` as `/`, drops what follows a `;`, and ignores case.
+/// Returns the path as seen by a server that decodes everything, treats `\` as `/`, drops what follows a `;`,
+/// and ignores case.
 pub fn loosen(path: &str) -> Cow<'_, str> {
     let is_plain = |byte: u8| !byte.is_ascii_uppercase() && !matches!(byte, b'%' | b'\\' | b';');
     if path.bytes().all(is_plain) {
@@ -126,7 +132,8 @@ pub fn with_query(path: &str, query: Option<&str>) -> Option<PathAndQuery> {
     PathAndQuery::try_from(text).ok()
 }
 
-/// Decodes all percent escapes, except those of bytes for which `is_kept` is true. Kept escapes are written in upper case.
+/// Decodes all percent escapes, except those of bytes for which `is_kept` is true. Kept escapes are written
+/// in upper case.
 pub fn decode(text: &str, is_kept: impl Fn(u8) -> bool) -> Cow<'_, str> {
     if !text.contains('%') {
         return Cow::Borrowed(text);
@@ -144,7 +151,8 @@ pub fn decode(text: &str, is_kept: impl Fn(u8) -> bool) -> Cow<'_, str> {
     Cow::Owned(String::from_utf8_lossy(&decoded).into_owned())
 }
 
-/// Returns the first decoded byte and its encoded length (3 for `%41`). A `%` that starts no valid escape stands for itself.
+/// Returns the first decoded byte and its encoded length (3 for `%41`). A `%` that starts no valid escape
+/// stands for itself.
 fn first_byte(text: &[u8]) -> Option<(u8, usize)> {
     let digit = |at: usize| text.get(at).and_then(|byte| char::from(*byte).to_digit(16));
     match (text.first()?, digit(1), digit(2)) {
@@ -153,7 +161,8 @@ fn first_byte(text: &[u8]) -> Option<(u8, usize)> {
     }
 }
 
-/// Whether the path has a `%` that starts no valid escape, as in `/%zz`. Decoding its neighbours could turn such a `%` into an escape: `/%%32%65`.
+/// Whether the path has a `%` that starts no valid escape, as in `/%zz`. Decoding its neighbours could turn
+/// such a `%` into an escape: `/%%32%65`.
 fn has_invalid_escape(mut path: &[u8]) -> bool {
     while let Some((byte, length)) = first_byte(path) {
         if byte == b'%' && length == 1 {

@@ -6,7 +6,8 @@ use regex::{Regex, RegexBuilder};
 
 use translate::translate;
 
-/// Max size of a compiled expression, in bytes. A larger expression is most likely a mistake, such as `(a{1000}){1000}`.
+/// Max size of a compiled expression, in bytes. A larger expression is most likely a mistake, such as
+/// `(a{1000}){1000}`.
 const SIZE_LIMIT: usize = 1 << 20;
 
 /// # Errors
@@ -19,7 +20,8 @@ pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, String> {
     built.map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => format!("the regular expression `{pattern}` is too large"),
         error => {
-            // The crate's message spans several lines to mark the position. The last line describes the error.
+            // The crate's message spans several lines to mark the position. The last line describes the
+            // error.
             let text = error.to_string();
             let last = text
                 .lines()

@@ -1,4 +1,5 @@
-//! The data for `skep gateway ls`: the state of each router, mistakes in labels, and the host names that need certificates.
+//! The data for `skep gateway ls`: the state of each router, mistakes in labels, and the host names that need
+//! certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,14 +28,17 @@ pub struct RouterRow {
     pub tls: bool,
     /// The ports that the router listens on: `http`, `https`, both or none.
     pub ports: Vec<String>,
-    /// Whether the router's service lacks the label `traefik.enable`. A strict gateway does not serve such a router.
+    /// Whether the router's service lacks the label `traefik.enable`. A strict gateway does not serve such a
+    /// router.
     pub implied: bool,
     pub middlewares: Vec<String>,
-    /// One of `serves`, `closed: REASON` (the router responds with 503) and `not served: REASON` (the router takes no requests).
+    /// One of `serves`, `closed: REASON` (the router responds with 503) and `not served: REASON` (the router
+    /// takes no requests).
     pub state: String,
 }
 
-/// The host names of a router on HTTPS, which need certificates. Any resolver in its labels means the gateway's ACME account.
+/// The host names of a router on HTTPS, which need certificates. Any resolver in its labels means the
+/// gateway's ACME account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsHosts {
     pub router: String,
@@ -47,7 +51,8 @@ pub struct TlsHosts {
     pub is_one: bool,
     /// Those of `names` that the router's rule may match.
     pub routed: Vec<String>,
-    /// The names that need a certificate from the user: wildcards (which need a DNS challenge), addresses, and names without a dot.
+    /// The names that need a certificate from the user: wildcards (which need a DNS challenge), addresses,
+    /// and names without a dot.
     pub others: Vec<String>,
 }
 
@@ -121,7 +126,8 @@ impl Table {
         errors
     }
 
-    /// Returns the host names of each HTTPS router that serves, is closed, or only conflicts with another service's router. Several routers can have the same host name.
+    /// Returns the host names of each HTTPS router that serves, is closed, or only conflicts with another
+    /// service's router. Several routers can have the same host name.
     pub fn hosts_with_tls(&self) -> Vec<TlsHosts> {
         let is_served = |state: &State| !matches!(state, State::NotServed(_));
         let routers = self

@@ -17,11 +17,14 @@ pub struct Request<'a> {
     pub method: &'a Method,
     /// The host name in lower case, without port.
     pub host: &'a str,
-    /// The target as the client wrote it. If a task gets another target, that is in [`RequestChanges::path_and_query`].
+    /// The target as the client wrote it. If a task gets another target, that is in
+    /// [`RequestChanges::path_and_query`].
     pub path_and_query: &'a PathAndQuery,
-    /// The client's headers, before the gateway adds its own. Forwarding headers count only if `client` is a trusted proxy.
+    /// The client's headers, before the gateway adds its own. Forwarding headers count only if `client` is a
+    /// trusted proxy.
     pub headers: &'a HeaderMap,
-    /// The remote address of the connection. If there is another proxy in front, this is that proxy's address.
+    /// The remote address of the connection. If there is another proxy in front, this is that proxy's
+    /// address.
     pub client: IpAddr,
     pub is_tls: bool,
 }
@@ -83,7 +86,8 @@ pub struct ErrorPage {
 pub struct Subrequest {
     pub method: Method,
     pub uri: Uri,
-    /// What the host of `uri` resolves to in the swarm. `None` if the host is an address, or a name outside the swarm.
+    /// What the host of `uri` resolves to in the swarm. `None` if the host is an address, or a name outside
+    /// the swarm.
     pub host: Option<Arc<Host>>,
     pub headers: HeaderMap,
 }

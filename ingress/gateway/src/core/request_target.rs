@@ -1,9 +1,10 @@
-//! Percent-encodes those characters of a request target (path and query) that the HTTP libraries would refuse. Clients send such
-//! characters anyway, as in `/api/v1/query?query=up{job="node"}`. Traefik accepts them, and also accepts queries that are not UTF-8.
-//! For HTTP/2, see [`frames`].
+//! Percent-encodes those characters of a request target (path and query) that the HTTP libraries would
+//! refuse. Clients send such characters anyway, as in `/api/v1/query?query=up{job="node"}`. Traefik accepts
+//! them, and also accepts queries that are not UTF-8. For HTTP/2, see [`frames`].
 //!
-//! The encoding happens before a request is parsed, and produces only bytes that the client could have sent itself. A single parser
-//! therefore still decides where a request ends, and rules see the same target as the task.
+//! The encoding happens before a request is parsed, and produces only bytes that the client could have sent
+//! itself. A single parser therefore still decides where a request ends, and rules see the same target as the
+//! task.
 
 pub mod frames;
 mod huffman;
@@ -22,7 +23,8 @@ pub enum RequestLine {
 }
 
 impl RequestLine {
-    /// Percent-encodes the request target within the next `bytes` of the request. Returns `None` if nothing needs encoding.
+    /// Percent-encodes the request target within the next `bytes` of the request. Returns `None` if nothing
+    /// needs encoding.
     pub fn encode(self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut line = self;
         let mut encoded = Vec::new();

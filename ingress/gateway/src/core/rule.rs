@@ -1,7 +1,8 @@
-//! The rule of a router, such as ``Host(`shop.example.com`) && PathPrefix(`/api`)``, in the syntax of Traefik v3.
+//! The rule of a router, such as ``Host(`shop.example.com`) && PathPrefix(`/api`)``, in the syntax of Traefik
+//! v3.
 //!
-//! `rule/syntax.rs` parses and prints rules. `rule/translate.rs` converts Traefik v2 rules to v3. `rule/matcher.rs` compares a request
-//! with one matcher.
+//! `rule/syntax.rs` parses and prints rules. `rule/translate.rs` converts Traefik v2 rules to v3.
+//! `rule/matcher.rs` compares a request with one matcher.
 
 mod matcher;
 mod syntax;
@@ -34,7 +35,8 @@ enum Node {
 /// How a rule treats a path that some servers interpret as a different path. See [`super::path`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MatchMode {
-    /// Matches like Traefik, except that a negated matcher such as `!PathPrefix` also excludes other spellings of its path.
+    /// Matches like Traefik, except that a negated matcher such as `!PathPrefix` also excludes other
+    /// spellings of its path.
     Open,
     /// For a router with access control. Matches every path that a server might interpret as a matching one.
     Guarded,
@@ -59,7 +61,8 @@ impl Rule {
         Ok((rule, (modern != written).then(|| modern.to_string())))
     }
 
-    /// Builds a rule that matches every request that an invalid rule may have meant. Each invalid part counts as true.
+    /// Builds a rule that matches every request that an invalid rule may have meant. Each invalid part counts
+    /// as true.
     pub fn approximate(text: &str, syntax: Syntax) -> Rule {
         let parse = |text: &str| {
             Some(widen(
@@ -97,7 +100,8 @@ impl Rule {
         })
     }
 
-    /// The names that need a certificate: the values of all `Host` matchers that are not negated, in lower case.
+    /// The names that need a certificate: the values of all `Host` matchers that are not negated, in lower
+    /// case.
     pub fn names(&self) -> &[String] {
         &self.names
     }

@@ -13,7 +13,8 @@ use crate::feed::Labels;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The port of each entry point, by name in lower case. Routers on an entry point with `None` are not served.
+    /// The port of each entry point, by name in lower case. Routers on an entry point with `None` are not
+    /// served.
     entry_points: BTreeMap<String, Option<Port>>,
     /// If set, only services with this `traefik.constraint-label` are served.
     pub constraint: Option<String>,
@@ -136,7 +137,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Returns the ports for the entry points in a router's label. As in Traefik, an empty list means all ports.
+    /// Returns the ports for the entry points in a router's label. As in Traefik, an empty list means all
+    /// ports.
     pub fn ports(&self, names: &[String]) -> Ports {
         let mut ports = Ports {
             http: names.is_empty(),

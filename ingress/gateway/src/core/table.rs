@@ -1,6 +1,7 @@
-//! Builds the table of routers, and finds the router for a request. `table/catalog.rs` reads the services' labels. `table/merge.rs`
-//! resolves names that several services define. `table/link.rs` decides whether a router can serve requests. `table/index.rs` keeps
-//! look-ups fast. `table/invalid.rs` closes the paths of routers that cannot be parsed.
+//! Builds the table of routers, and finds the router for a request. `table/catalog.rs` reads the services'
+//! labels. `table/merge.rs` resolves names that several services define. `table/link.rs` decides whether a
+//! router can serve requests. `table/index.rs` keeps look-ups fast. `table/invalid.rs` closes the paths of
+//! routers that cannot be parsed.
 
 mod catalog;
 mod index;
@@ -31,7 +32,8 @@ pub use link::State;
 use merge::{RoutedService, Targets};
 pub use router::{Router, Target};
 
-/// The routing table. It is rebuilt whenever the feed changes. Look-ups by host do not slow down with the number of routers.
+/// The routing table. It is rebuilt whenever the feed changes. Look-ups by host do not slow down with the
+/// number of routers.
 #[derive(Debug, Default)]
 pub struct Table {
     index: Index,
@@ -115,7 +117,8 @@ impl Table {
         }
     }
 
-    /// Finds the matching router with the highest priority, as in Traefik. Unlike in Traefik, neither another spelling of the path (see [`super::path`]) nor plain HTTP bypasses a router with access control.
+    /// Finds the matching router with the highest priority, as in Traefik. Unlike in Traefik, neither another
+    /// spelling of the path (see [`super::path`]) nor plain HTTP bypasses a router with access control.
     pub fn find(&self, request: &Request<'_>) -> RouteDecision<'_> {
         let Some(subject) = MatchInput::new(request) else {
             return RouteDecision::NotFound;
@@ -132,7 +135,8 @@ impl Table {
             Some(route) => {
                 let is_stricter =
                     |other: &Route| other.is_guarded && !other.on_http && other.order < route.order;
-                // Only tables with an HTTPS-only router with access control need the second look-up, and those are rare.
+                // Only tables with an HTTPS-only router with access control need the second look-up, and
+                // those are rare.
                 if redirects && self.index.has_https_only_guard && https().is_some_and(is_stricter) {
                     return self.to_https(request);
                 }
@@ -146,7 +150,8 @@ impl Table {
         self.targets.get(key)
     }
 
-    /// Returns this table's version of the target of a router from an earlier table. `None` if the router is gone or now has another target.
+    /// Returns this table's version of the target of a router from an earlier table. `None` if the router is
+    /// gone or now has another target.
     pub fn current_target(&self, router: &Router) -> Option<&Arc<Target>> {
         let same_name = self.routers.get(&router.name)?;
         let mut targets = same_name.iter().map(|other| &other.target);

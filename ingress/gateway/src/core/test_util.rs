@@ -1,4 +1,5 @@
-//! Test helpers that build a request in one line, and build the gateway's configuration (the feed) from labels.
+//! Test helpers that build a request in one line, and build the gateway's configuration (the feed) from
+//! labels.
 
 use std::time::Duration;
 
@@ -104,7 +105,8 @@ pub fn feed(settings: &[&str], services: Vec<ExposedService>) -> Feed {
     }
 }
 
-/// Describes how a request is routed: `shop` (a router's name), `closed shop`, the URL of a redirect to HTTPS, or an empty string.
+/// Describes how a request is routed: `shop` (a router's name), `closed shop`, the URL of a redirect to
+/// HTTPS, or an empty string.
 pub fn describe_route(table: &Table, request: &TestRequest) -> String {
     match table.find(&request.request()) {
         RouteDecision::Router(router) if router.closed.is_some() => format!("closed {}", router.name),
@@ -114,7 +116,8 @@ pub fn describe_route(table: &Table, request: &TestRequest) -> String {
     }
 }
 
-/// Builds a chain of the middlewares `names`. `lines` are their labels, without the prefix `traefik.http.middlewares.`.
+/// Builds a chain of the middlewares `names`. `lines` are their labels, without the prefix
+/// `traefik.http.middlewares.`.
 pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain, String> {
     let lines: Vec<String> = lines
         .iter()

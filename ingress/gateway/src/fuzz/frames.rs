@@ -1,4 +1,5 @@
-//! Fuzzes the code that percent-encodes the targets in HTTP/2 frames. An input is what a client sends after the connection preface.
+//! Fuzzes the code that percent-encodes the targets in HTTP/2 frames. An input is what a client sends after
+//! the connection preface.
 
 use skep_fuzz::{Format, Target, reach};
 

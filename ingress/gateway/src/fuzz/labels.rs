@@ -1,5 +1,5 @@
-//! Fuzzes the labels of services. Each line of an input is a label. A line `@NAME` begins another service, and the labels
-//! `skep.gateway.*` are the gateway's settings.
+//! Fuzzes the labels of services. Each line of an input is a label. A line `@NAME` begins another service,
+//! and the labels `skep.gateway.*` are the gateway's settings.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,8 @@ fn line(label: &Label) -> String {
     format!("{prefix}{key}={}", label.example)
 }
 
-/// One route for each kind of middleware, with all of its options. A new middleware is therefore fuzzed without a change here.
+/// One route for each kind of middleware, with all of its options. A new middleware is therefore fuzzed
+/// without a change here.
 fn samples() -> Vec<Vec<u8>> {
     let mut kinds: BTreeMap<&str, String> = BTreeMap::new();
     for label in known_labels::all()

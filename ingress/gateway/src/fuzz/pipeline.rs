@@ -1,4 +1,5 @@
-//! Passes a request through a table's routers and middlewares, and passes a response back, as `io/proxy/` does.
+//! Passes a request through a table's routers and middlewares, and passes a response back, as `io/proxy/`
+//! does.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub fn pass(table: &Table, request: &Request<'_>) -> Option<(String, RequestChan
                 reach("refused");
                 return None;
             }
-            // The client's headers also serve as those of the subrequest's response and of the task's response.
+            // The client's headers also serve as those of the subrequest's response and of the task's
+            // response.
             Step::Subrequest(_) => run.set_subresponse(Some(response(request.headers))),
             Step::Forward(changes) => {
                 assert_eq!(router.closed, None, "a closed router lets a request pass");

@@ -1,5 +1,6 @@
-//! Fuzzes HTTP/1 requests. An input is the head of a request from a client that is not trusted. It passes pingora's parser, and then
-//! the steps of `io/proxy/routing.rs`. No request may get around a guard, forge its origin, or reach a task with two lengths.
+//! Fuzzes HTTP/1 requests. An input is the head of a request from a client that is not trusted. It passes
+//! pingora's parser, and then the steps of `io/proxy/routing.rs`. No request may get around a guard, forge
+//! its origin, or reach a task with two lengths.
 
 use std::io::Cursor;
 use std::net::{IpAddr, Ipv4Addr};
@@ -160,7 +161,8 @@ fn route(table: &Table, head: RequestHeader) {
     check_headers(&headers);
 }
 
-/// The segments of a path for a server that decodes everything, takes `\` for `/`, drops what follows `;`, and ignores case.
+/// The segments of a path for a server that decodes everything, takes `\` for `/`, drops what follows `;`,
+/// and ignores case.
 fn lenient_segments(path: &str) -> Vec<String> {
     let mut parts = path.split('%');
     let mut decoded = parts.next().unwrap_or_default().to_string();

@@ -1,4 +1,5 @@
-//! Accepts connections, applies the limits, performs the TLS handshake, and then serves HTTP/1 or HTTP/2 requests.
+//! Accepts connections, applies the limits, performs the TLS handshake, and then serves HTTP/1 or HTTP/2
+//! requests.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -25,11 +26,13 @@ use super::proxy_protocol::read_client;
 use super::state::Gateway;
 use super::tls;
 
-/// How many body bytes an HTTP/2 client may send before the task reads them. This allows 80 Mbit/s at a round-trip time of 100 ms.
+/// How many body bytes an HTTP/2 client may send before the task reads them. This allows 80 Mbit/s at a
+/// round-trip time of 100 ms.
 const STREAM_WINDOW_SIZE: u32 = 1 << 20;
 /// How many response bytes an HTTP/2 stream buffers while its client is not reading.
 const MAX_SEND_BUFFER_SIZE: usize = 128 * 1024;
-/// The maximum number of idle connections to tasks per thread. It is further limited to one per MiB of the memory budget.
+/// The maximum number of idle connections to tasks per thread. It is further limited to one per MiB of the
+/// memory budget.
 const MAX_IDLE_UPSTREAM_CONNECTIONS: u64 = 1024;
 
 /// Serves the client connections of one thread.
@@ -80,7 +83,8 @@ impl Server {
         }
     }
 
-    /// Accepts connections until another worker takes over. The socket stays open, because the supervisor holds it too.
+    /// Accepts connections until another worker takes over. The socket stays open, because the supervisor
+    /// holds it too.
     pub async fn accept(self, listener: TcpListener, is_tls: bool) {
         let mut replaced = self.replaced.clone();
         loop {
@@ -105,7 +109,8 @@ impl Server {
             .await;
     }
 
-    /// Returns the client's address and its connection permit. A trusted proxy may name the client in a PROXY header.
+    /// Returns the client's address and its connection permit. A trusted proxy may name the client in a PROXY
+    /// header.
     async fn admit(&self, stream: &mut TcpStream, peer: IpAddr) -> Option<(IpAddr, ConnectionPermit)> {
         let limits = &self.gateway.limits;
         let is_trusted = |address| self.gateway.state.load().trusted.contains(address);
@@ -150,7 +155,8 @@ impl Server {
             return Some(Connection::new(Socket::Plain(stream), link));
         }
         let handshake = link.permit.handshake(self.tls.accept(stream));
-        // Failed handshakes are too common to log. They come from scanners, and from browsers that reject the certificate.
+        // Failed handshakes are too common to log. They come from scanners, and from browsers that reject the
+        // certificate.
         let stream = tokio::time::timeout(self.gateway.limits.timeouts.handshake, handshake)
             .await
             .ok()?
@@ -187,7 +193,8 @@ impl Server {
         }
     }
 
-    /// Waits for the next request. During shutdown the wait is shorter, and a request that still arrives is the connection's last.
+    /// Waits for the next request. During shutdown the wait is shorter, and a request that still arrives is
+    /// the connection's last.
     async fn wait_for_next_request(&self, connection: &mut Connection) -> bool {
         let mut closing = self.closing.clone();
         tokio::select! {
@@ -207,7 +214,8 @@ fn http2_options() -> H2Options {
         .initial_window_size(STREAM_WINDOW_SIZE)
         .initial_connection_window_size(CONNECTION_WINDOW_SIZE)
         .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
-        // Limits requests that are cancelled before the gateway has seen them. `ConnectionState` counts other cancelled requests.
+        // Limits requests that are cancelled before the gateway has seen them. `ConnectionState` counts other
+        // cancelled requests.
         .max_pending_accept_reset_streams(MAX_CONCURRENT_STREAMS as usize)
         .max_local_error_reset_streams(Some(100));
     options

@@ -1,5 +1,6 @@
-//! Writes the access log to stdout, one JSON line per request (setting `skep.gateway.access-log`). Logging never delays a request. If
-//! the reader is too slow, lines are dropped, and the next line gives their number in `dropped`.
+//! Writes the access log to stdout, one JSON line per request (setting `skep.gateway.access-log`). Logging
+//! never delays a request. If the reader is too slow, lines are dropped, and the next line gives their number
+//! in `dropped`.
 
 use std::io::Write;
 use std::net::IpAddr;

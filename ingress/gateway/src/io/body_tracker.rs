@@ -1,8 +1,10 @@
-//! Detects a stuck body and reserves memory for it. A body gets stuck in the gateway when the client or the task stops reading.
+//! Detects a stuck body and reserves memory for it. A body gets stuck in the gateway when the client or the
+//! task stops reading.
 //!
-//! pingora keeps reading until its queues are full, and does not reveal what they hold. So this file tracks each chunk of a body until
-//! the chunk is dropped. If a chunk still exists after the sending side has had a chance to run, the queues are filling up. A quiet
-//! WebSocket or event stream has no waiting chunks, so it needs little memory.
+//! pingora keeps reading until its queues are full, and does not reveal what they hold. So this file tracks
+//! each chunk of a body until the chunk is dropped. If a chunk still exists after the sending side has had a
+//! chance to run, the queues are filling up. A quiet WebSocket or event stream has no waiting chunks, so it
+//! needs little memory.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -15,7 +17,8 @@ use futures_util::task::AtomicWaker;
 
 use super::memory_budget::{MemoryAccount, Reservation};
 
-/// The maximum memory that a stuck body uses, in bytes. It covers nine 64 KiB chunks in pingora's queues, copies of four of them, and the receive buffer of the source socket.
+/// The maximum memory that a stuck body uses, in bytes. It covers nine 64 KiB chunks in pingora's queues,
+/// copies of four of them, and the receive buffer of the source socket.
 const MAX_BACKLOG: u64 = 1280 * 1024;
 /// A chunk of at least this size is probably followed by more, so memory is reserved immediately.
 const BULK_CHUNK_SIZE: usize = 16 * 1024;
@@ -96,7 +99,8 @@ impl BodyTracker {
         .await;
     }
 
-    /// Runs the future that proxies the bodies, and reserves memory while a body is stuck. Returns when the future ends or the account is evicted.
+    /// Runs the future that proxies the bodies, and reserves memory while a body is stuck. Returns when the
+    /// future ends or the account is evicted.
     pub async fn run(&self, mut work: Pin<&mut impl Future>) {
         let mut has_yielded = false;
         let mut backlog = None::<Reservation>;
@@ -112,7 +116,8 @@ impl BodyTracker {
                 backlog.take_if(|load| load.bytes != bytes);
                 backlog.get_or_insert_with(|| self.account.reserve(bytes));
             } else {
-                // Yield once. An HTTP/2 connection sends from a separate async task, which is already ahead in the thread's run queue.
+                // Yield once. An HTTP/2 connection sends from a separate async task, which is already ahead
+                // in the thread's run queue.
                 has_yielded = true;
                 context.waker().wake_by_ref();
             }

@@ -15,16 +15,19 @@ mod load;
 /// The available certificates, indexed by host name.
 #[derive(Debug, Default)]
 pub struct Certificates {
-    /// The certificates for each name, best first. The key `*.example.com` stands for all names with one label before `example.com`.
+    /// The certificates for each name, best first. The key `*.example.com` stands for all names with one
+    /// label before `example.com`.
     by_name: HashMap<String, Vec<Arc<LoadedCertificate>>>,
     /// The ACME challenges and their tls-alpn-01 certificates, by domain.
     challenges: HashMap<String, (Challenge, Arc<CertifiedKey>)>,
-    /// The certificates of the feed with their parsed form, by secret name. This avoids parsing unchanged certificates again.
+    /// The certificates of the feed with their parsed form, by secret name. This avoids parsing unchanged
+    /// certificates again.
     by_secret: HashMap<String, (Certificate, Arc<LoadedCertificate>)>,
 }
 
 impl Certificates {
-    /// Returns the certificates, and an error message for each unusable one. `now` is in Unix seconds. An expired certificate is used only if a name has no other.
+    /// Returns the certificates, and an error message for each unusable one. `now` is in Unix seconds. An
+    /// expired certificate is used only if a name has no other.
     pub fn new(feed: &Feed, now: i64, previous: &Certificates) -> (Certificates, Vec<String>) {
         let mut certificates = Certificates::default();
         let mut problems = Vec::new();

@@ -1,7 +1,9 @@
-//! Wraps a client's connection for pingora, and adds three timeouts that pingora lacks. They limit the time to send a request's head (against slowloris attacks), the time to read a response, and the time between requests.
+//! Wraps a client's connection for pingora, and adds three timeouts that pingora lacks. They limit the time
+//! to send a request's head (against slowloris attacks), the time to read a response, and the time between
+//! requests.
 //!
-//! The connection also keeps requests apart: pingora sees the bytes of one request at a time, and pipelined bytes wait. An idle
-//! connection has no buffers.
+//! The connection also keeps requests apart: pingora sees the bytes of one request at a time, and pipelined
+//! bytes wait. An idle connection has no buffers.
 
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
@@ -34,7 +36,8 @@ mod shared;
 mod socket;
 mod write;
 
-/// The bytes to reserve for an HTTP/2 connection whose client stops reading. Bodies are charged to their requests instead.
+/// The bytes to reserve for an HTTP/2 connection whose client stops reading. Bodies are charged to their
+/// requests instead.
 const STALLED_FRAME_BYTES: u64 = 128 * 1024;
 
 #[derive(Debug)]
@@ -114,7 +117,8 @@ impl Connection {
         }
     }
 
-    /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show this. Call it once, after [`Connection::is_asked`].
+    /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show this. Call it once, after
+    /// [`Connection::is_asked`].
     pub fn is_http2(&mut self) -> bool {
         // No HTTP/1 method starts with these bytes (RFC 9113, 3.4).
         self.is_http2 |= self.tls.is_none() && self.read_ahead.starts_with(b"PRI ");
@@ -154,7 +158,8 @@ impl Connection {
         self.deadline = self.deadline.min(Instant::now() + last_call);
     }
 
-    /// Waits until `at`. The timer is reset at once only for an earlier deadline. For a later one, it is reset when it fires. This avoids a reset for every request.
+    /// Waits until `at`. The timer is reset at once only for an earlier deadline. For a later one, it is
+    /// reset when it fires. This avoids a reset for every request.
     fn poll_timer(&mut self, context: &mut Context<'_>, at: Instant) -> Poll<()> {
         let timer = self
             .timer
@@ -177,7 +182,8 @@ impl Drop for Connection {
             return;
         };
         if self.blocked.is_some() || self.account().is_evicted() {
-            // A reset frees the kernel's buffers at once. If this call fails, the kernel frees them after its own time limit.
+            // A reset frees the kernel's buffers at once. If this call fails, the kernel frees them after its
+            // own time limit.
             SockRef::from(socket.tcp()).set_linger(Some(Duration::ZERO)).ok();
         } else if !self.read_ahead.is_empty()
             || self.head_len > 0 && matches!(self.link.phase(), Phase::Head | Phase::Body)
@@ -217,7 +223,8 @@ impl GetProxyDigest for Connection {
     }
 }
 
-/// Returns no digest, because pingora would query the socket for addresses that [`ConnectionState`] already has.
+/// Returns no digest, because pingora would query the socket for addresses that [`ConnectionState`] already
+/// has.
 impl GetSocketDigest for Connection {
     fn get_socket_digest(&self) -> Option<Arc<SocketDigest>> {
         None

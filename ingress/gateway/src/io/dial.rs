@@ -1,9 +1,10 @@
-//! Opens and reuses connections to tasks. A task may close a reused connection just as the gateway sends a request on it. If the task
-//! cannot have seen the request, the gateway may send the request again, whatever its method.
+//! Opens and reuses connections to tasks. A task may close a reused connection just as the gateway sends a
+//! request on it. If the task cannot have seen the request, the gateway may send the request again, whatever
+//! its method.
 //!
-//! TCP shows whether the task can have seen the request. The task's FIN acknowledges all data that had arrived. If the FIN
-//! acknowledges no byte of the request, the task closed the connection before the request came. A reset (RST) proves nothing: the task
-//! may have been killed after it read the request.
+//! TCP shows whether the task can have seen the request. The task's FIN acknowledges all data that had
+//! arrived. If the FIN acknowledges no byte of the request, the task closed the connection before the request
+//! came. A reset (RST) proves nothing: the task may have been killed after it read the request.
 
 use std::io::ErrorKind;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -33,7 +34,8 @@ pub struct Dialer {
     pub buffer_size: Option<usize>,
 }
 
-/// A duplicate of the socket's file descriptor. It is needed because pingora closes its own before it reports an error.
+/// A duplicate of the socket's file descriptor. It is needed because pingora closes its own before it reports
+/// an error.
 #[derive(Debug)]
 struct Handle(OwnedFd);
 
@@ -84,7 +86,8 @@ impl Connect for Dialer {
         let handle = socket.as_fd().try_clone_to_owned();
         let handle = Handle(handle.or_err(ErrorType::ConnectError, "no file descriptor is left")?);
         let mut stream = Stream::from(socket);
-        // pingora keeps the digest as long as the connection. The digest is meant for upstream proxies, which the gateway does not have.
+        // pingora keeps the digest as long as the connection. The digest is meant for upstream proxies, which
+        // the gateway does not have.
         let (response, ()) = http::Response::new(()).into_parts();
         stream.set_proxy_digest(ProxyDigest::new(
             Box::new(response.into()),

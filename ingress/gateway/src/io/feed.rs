@@ -1,8 +1,10 @@
-//! The connection to the node's agent. The agent sends routes, tasks and certificates, and receives the gateway's counters.
+//! The connection to the node's agent. The agent sends routes, tasks and certificates, and receives the
+//! gateway's counters.
 //!
-//! Whenever something changes, the agent sends a four-byte length (big-endian) and then a [`Feed`] as JSON. The gateway applies the
-//! feed and confirms it with a [`GatewayMessage`] message. Between feeds, the gateway sends its counters in further `GatewayMessage` messages. While the
-//! agent is down, the gateway keeps the last feed.
+//! Whenever something changes, the agent sends a four-byte length (big-endian) and then a [`Feed`] as JSON.
+//! The gateway applies the feed and confirms it with a [`GatewayMessage`] message. Between feeds, the gateway
+//! sends its counters in further `GatewayMessage` messages. While the agent is down, the gateway keeps the
+//! last feed.
 
 use std::convert::Infallible;
 use std::io;
@@ -39,7 +41,8 @@ pub enum Error {
     Decode(#[from] serde_json::Error),
 }
 
-/// A request to report the counters immediately. The channel fires once the report has been sent to the agent.
+/// A request to report the counters immediately. The channel fires once the report has been sent to the
+/// agent.
 pub type FlushRequest = oneshot::Sender<()>;
 
 /// The counters that have not been reported to the agent yet, and the requests to flush them.
@@ -49,7 +52,8 @@ struct ReportQueue {
     pending_flush: Option<FlushRequest>,
 }
 
-/// Applies the agent's feeds forever, and reconnects after errors. `is_ready` becomes true with the first feed.
+/// Applies the agent's feeds forever, and reconnects after errors. `is_ready` becomes true with the first
+/// feed.
 pub async fn follow(
     path: PathBuf,
     gateway: Arc<Gateway>,

@@ -1,8 +1,10 @@
-//! Passes the listening sockets from the supervisor to a worker, and tells the supervisor when the worker is ready.
+//! Passes the listening sockets from the supervisor to a worker, and tells the supervisor when the worker is
+//! ready.
 //!
-//! The worker's standard input is a Unix socket. The supervisor sends one message on it, with the listening sockets attached
-//! (SCM_RIGHTS). The message has one letter per socket: `h` for HTTP, `s` for HTTPS. The worker sends `r` as soon as it is accepting
-//! connections. An old supervisor may start a newer worker, so this protocol must not change.
+//! The worker's standard input is a Unix socket. The supervisor sends one message on it, with the listening
+//! sockets attached (SCM_RIGHTS). The message has one letter per socket: `h` for HTTP, `s` for HTTPS. The
+//! worker sends `r` as soon as it is accepting connections. An old supervisor may start a newer worker, so
+//! this protocol must not change.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -65,7 +67,8 @@ pub fn send(channel: &UnixStream, listeners: &[Listener]) -> Result<(), Error> {
     sent.map(drop).map_err(|error| Error::Send(error.into()))
 }
 
-/// Receives the sockets from the supervisor. Also returns the control socket, on which the worker sends [`READY`].
+/// Receives the sockets from the supervisor. Also returns the control socket, on which the worker sends
+/// [`READY`].
 pub fn receive() -> Result<(Vec<Listener>, UnixStream), Error> {
     let failed = |error: io::Error| Error::Receive(error);
     let channel = io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;

@@ -1,5 +1,5 @@
-//! Shares CPU time fairly among the TLS handshakes of different clients. Each handshake costs a key exchange and a signature. Without
-//! this, a new client would wait behind all the handshakes of one greedy client.
+//! Shares CPU time fairly among the TLS handshakes of different clients. Each handshake costs a key exchange
+//! and a signature. Without this, a new client would wait behind all the handshakes of one greedy client.
 
 use std::future::poll_fn;
 use std::num::NonZero;
@@ -13,7 +13,8 @@ use tokio::task::yield_now;
 static THREADS: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
 
-/// Limits the handshakes of one client. The number that are runnable at a time is at most the gateway's thread count.
+/// Limits the handshakes of one client. The number that are runnable at a time is at most the gateway's
+/// thread count.
 pub struct HandshakeLimiter(Semaphore);
 
 impl Default for HandshakeLimiter {
@@ -23,12 +24,14 @@ impl Default for HandshakeLimiter {
 }
 
 impl HandshakeLimiter {
-    /// Runs a handshake, acquiring a permit for each poll. A handshake holds no permit while it waits for its client, so slow clients behind one address do not delay each other.
+    /// Runs a handshake, acquiring a permit for each poll. A handshake holds no permit while it waits for its
+    /// client, so slow clients behind one address do not delay each other.
     pub async fn run<F: Future>(&self, handshake: F) -> F::Output {
         let mut handshake = pin!(handshake);
         loop {
             let permit = self.0.acquire().await;
-            // Let other clients run first. Without this yield, the permit would be released before anyone had to wait for it.
+            // Let other clients run first. Without this yield, the permit would be released before anyone had
+            // to wait for it.
             yield_now().await;
             let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
             drop(permit);

@@ -1,5 +1,5 @@
-//! Counts each HTTP/2 request against the gateway's memory budget. Also ends a request if its client stalls while sending the body,
-//! because pingora has that timeout only for HTTP/1.
+//! Counts each HTTP/2 request against the gateway's memory budget. Also ends a request if its client stalls
+//! while sending the body, because pingora has that timeout only for HTTP/1.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use super::proxy::Proxy;
 use super::upload::Upload;
 use crate::core::framing;
 
-/// The connection-level receive window: how many body bytes a client may send in total before the tasks read them.
+/// The connection-level receive window: how many body bytes a client may send in total before the tasks read
+/// them.
 pub const CONNECTION_WINDOW_SIZE: u32 = 2 << 20;
 /// A body of up to this size fits into the memory that is reserved for every request.
 const SMALL_BODY_SIZE: u64 = 64 * 1024;
@@ -67,7 +68,8 @@ impl HttpServerApp for Http2Proxy {
         let _reservation = tracker.account.reserve(REQUEST_MEMORY);
         session.req_header_mut().extensions_mut().insert(tracker.clone());
         tracker.run(pin!(self.serve(session, &link, shutdown))).await;
-        // The end of the response may still be in the connection's send queue. Only closing the connection is sure to free that memory.
+        // The end of the response may still be in the connection's send queue. Only closing the connection is
+        // sure to free that memory.
         if !tracker.is_sent() {
             tokio::select! {
                 biased;

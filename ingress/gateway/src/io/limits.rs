@@ -1,5 +1,5 @@
-//! Limits that protect the gateway from slow or greedy clients. They cover timeouts, the connections and HTTP/2 requests per address,
-//! and the total memory for all clients (see [`super::memory_budget`]).
+//! Limits that protect the gateway from slow or greedy clients. They cover timeouts, the connections and
+//! HTTP/2 requests per address, and the total memory for all clients (see [`super::memory_budget`]).
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -20,17 +20,22 @@ use super::memory_budget::{MemoryAccount, MemoryBudget, Reservation};
 pub const MIN_READ_PROGRESS: usize = 16 * 1024;
 /// The maximum size of a request head, in bytes.
 pub const MAX_HEAD_SIZE: usize = 64 * 1024;
-/// The maximum number of headers in an HTTP/2 request. It equals pingora's limit for HTTP/1. All cookies count as one header.
+/// The maximum number of headers in an HTTP/2 request. It equals pingora's limit for HTTP/1. All cookies
+/// count as one header.
 pub const MAX_HEADERS: usize = 256;
 /// The maximum number of concurrent requests on an HTTP/2 connection.
 pub const MAX_CONCURRENT_STREAMS: u32 = 100;
-/// How many requests an HTTP/2 connection may cancel in a burst before it is closed (rapid reset, CVE-2023-44487). The allowance refills by one every [`CANCEL_REFILL_INTERVAL`]. A browser cancels hundreds of requests when its user scrolls through photos or a map.
+/// How many requests an HTTP/2 connection may cancel in a burst before it is closed (rapid reset,
+/// CVE-2023-44487). The allowance refills by one every [`CANCEL_REFILL_INTERVAL`]. A browser cancels hundreds
+/// of requests when its user scrolls through photos or a map.
 pub const MAX_CANCEL_BURST: u32 = 1000;
 pub const CANCEL_REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The bytes reserved per connection, for its TLS state and the kernel's unsent data. The file descriptor limit is converted to bytes at the same rate.
+/// The bytes reserved per connection, for its TLS state and the kernel's unsent data. The file descriptor
+/// limit is converted to bytes at the same rate.
 pub const CONNECTION_MEMORY: u64 = 64 * 1024;
-/// The bytes reserved per open request. They cover its head, pingora's buffers, and the connection to the task with its two file descriptors. A stalled body needs more; see [`super::body_tracker`].
+/// The bytes reserved per open request. They cover its head, pingora's buffers, and the connection to the
+/// task with its two file descriptors. A stalled body needs more; see [`super::body_tracker`].
 pub const REQUEST_MEMORY: u64 = 256 * 1024;
 /// The smallest memory budget with which a web page can still load.
 const MIN_MEMORY_BUDGET: u64 = 16 << 20;
@@ -45,7 +50,8 @@ const SHARDS: usize = 64;
 pub struct Timeouts {
     /// The timeout for the TLS handshake.
     pub handshake: Duration,
-    /// The total time allowed for a request head, counted from its first byte. For the first request, it counts from the start of the connection.
+    /// The total time allowed for a request head, counted from its first byte. For the first request, it
+    /// counts from the start of the connection.
     pub head: Duration,
     /// The maximum idle time between two requests on a connection.
     pub idle: Duration,
@@ -73,7 +79,8 @@ impl Default for Timeouts {
 pub struct Limits {
     pub timeouts: Timeouts,
     pub budget: Arc<MemoryBudget>,
-    /// Whether the container has a memory limit. Socket buffers count against that limit, so they are then kept small.
+    /// Whether the container has a memory limit. Socket buffers count against that limit, so they are then
+    /// kept small.
     pub has_memory_limit: bool,
     /// The permits for parsing HTTP/2 bursts; see `connection/burst.rs`.
     pub bursts: Arc<Semaphore>,
@@ -108,7 +115,8 @@ pub struct ConnectionPermit {
 pub struct RequestPermit(Arc<Client>);
 
 impl Limits {
-    /// `memory` is the container's memory limit, in bytes. The budget for clients is three quarters of it, or of the host's memory.
+    /// `memory` is the container's memory limit, in bytes. The budget for clients is three quarters of it, or
+    /// of the host's memory.
     pub fn new(memory: Option<u64>, max_per_client: u32, timeouts: Timeouts) -> Limits {
         let by_memory = memory.unwrap_or(u64::MAX).min(host_memory()) / 4 * 3;
         let by_files = raise_fd_limit()
@@ -127,7 +135,8 @@ impl Limits {
         }
     }
 
-    /// Admits a connection, or returns `None` if the client has too many. Trusted proxies have no such limit, because many clients share each proxy's address.
+    /// Admits a connection, or returns `None` if the client has too many. Trusted proxies have no such limit,
+    /// because many clients share each proxy's address.
     pub fn admit(self: &Arc<Self>, peer: IpAddr, is_trusted: bool) -> Option<ConnectionPermit> {
         let key = Source::from(peer);
         let client = {
@@ -229,7 +238,8 @@ impl Drop for RequestPermit {
 
 /// The memory limit of this process's container, in bytes.
 pub fn memory_limit() -> Option<u64> {
-    // These are the files of cgroup v2 and v1. Without a limit, the first contains "max" and the second a huge number.
+    // These are the files of cgroup v2 and v1. Without a limit, the first contains "max" and the second a
+    // huge number.
     let files = [
         "/sys/fs/cgroup/memory.max",
         "/sys/fs/cgroup/memory/memory.limit_in_bytes",

@@ -1,4 +1,6 @@
-//! The memory budget for all connections and requests. Each connection or request has an account ([`MemoryAccount`]), and reserves the memory that it currently needs ([`Reservation`]). New clients are never refused or delayed. When the total exceeds the budget, some accounts are evicted ([`share::evict`]).
+//! The memory budget for all connections and requests. Each connection or request has an account
+//! ([`MemoryAccount`]), and reserves the memory that it currently needs ([`Reservation`]). New clients are
+//! never refused or delayed. When the total exceeds the budget, some accounts are evicted ([`share::evict`]).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -14,7 +16,8 @@ use tracing::warn;
 use crate::core::eviction::{self, Consumer};
 
 const SHARDS: usize = 64;
-/// Eviction frees an extra fraction of the budget (its size divided by this number), because each round must scan all accounts.
+/// Eviction frees an extra fraction of the budget (its size divided by this number), because each round must
+/// scan all accounts.
 const HEADROOM_DIVISOR: u64 = 32;
 /// The minimum time between two warnings in the log.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -155,7 +158,8 @@ impl MemoryAccount {
         self.last_progress.store(self.budget.now(), Ordering::Relaxed);
     }
 
-    /// Evicts the account. Its owner is woken in [`MemoryAccount::evicted`], and must then drop everything that it holds.
+    /// Evicts the account. Its owner is woken in [`MemoryAccount::evicted`], and must then drop everything
+    /// that it holds.
     pub fn evict(&self) {
         if let Some(bytes) = self.bytes.lock().take() {
             self.budget.used.fetch_sub(bytes, Ordering::Relaxed);

@@ -1,6 +1,9 @@
-//! The queue for checking passwords. A bcrypt hash takes up to half a second, so each core checks only one password at a time.
+//! The queue for checking passwords. A bcrypt hash takes up to half a second, so each core checks only one
+//! password at a time.
 //!
-//! Each client has at most one check in the shared queue, and its other checks wait behind that one. Clients that recently sent a wrong password share half of the cores. A new client therefore waits for about one check, however many addresses are guessing passwords.
+//! Each client has at most one check in the shared queue, and its other checks wait behind that one. Clients
+//! that recently sent a wrong password share half of the cores. A new client therefore waits for about one
+//! check, however many addresses are guessing passwords.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -16,12 +19,14 @@ use tokio::time::Instant;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a wrong password is remembered.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
-/// The maximum number of tracked clients. When it is reached, the older half is evicted, except for clients with a check in the queue.
+/// The maximum number of tracked clients. When it is reached, the older half is evicted, except for clients
+/// with a check in the queue.
 const MAX_CLIENTS: usize = 16 * 1024;
 
 pub struct PasswordQueue {
     cores: Arc<Semaphore>,
-    /// A client that recently sent a wrong password needs a permit of this semaphore before it waits for a core.
+    /// A client that recently sent a wrong password needs a permit of this semaphore before it waits for a
+    /// core.
     guessing: Arc<Semaphore>,
     clients: Mutex<HashMap<Source, Client>>,
 }

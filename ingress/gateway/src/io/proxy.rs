@@ -1,4 +1,7 @@
-//! Handles a request in pingora's callbacks. The callbacks check the request, add the forwarding headers, and run the router's middlewares. Then they call a task, return its response, and update the counters and the access log. As in Traefik, the status is 404 if no router matches, and 503 if there is no task. It is 502 if the task refuses or drops the connection, and 504 if the task is too slow.
+//! Handles a request in pingora's callbacks. The callbacks check the request, add the forwarding headers, and
+//! run the router's middlewares. Then they call a task, return its response, and update the counters and the
+//! access log. As in Traefik, the status is 404 if no router matches, and 503 if there is no task. It is 502
+//! if the task refuses or drops the connection, and 504 if the task is too slow.
 
 use std::os::fd::RawFd;
 use std::sync::Arc;
@@ -134,7 +137,8 @@ impl ProxyHttp for Proxy {
         error
     }
 
-    /// Avoids sending a non-idempotent request on a connection that the task has already closed. Idempotent requests can simply be retried.
+    /// Avoids sending a non-idempotent request on a connection that the task has already closed. Idempotent
+    /// requests can simply be retried.
     async fn connected_to_upstream(
         &self,
         session: &mut Session,
@@ -178,7 +182,8 @@ impl ProxyHttp for Proxy {
             error.set_retry(false);
             return error;
         }
-        // A task that closed an idle connection is healthy, and may get the request again on a new connection.
+        // A task that closed an idle connection is healthy, and may get the request again on a new
+        // connection.
         if !is_reused && let Some((active, _)) = call.upstream.take() {
             call.tried.push(active.task.clone());
         }
@@ -220,7 +225,8 @@ impl ProxyHttp for Proxy {
         if let Some(path) = &call.changes.path_and_query {
             request.set_raw_path(path.as_str().as_bytes())?;
         }
-        // pingora does not forward "100 Continue" from an HTTP/2 task, so send it here. Otherwise the client would keep waiting.
+        // pingora does not forward "100 Continue" from an HTTP/2 task, so send it here. Otherwise the client
+        // would keep waiting.
         if is_http2 && request.remove_header(&EXPECT).is_some() {
             session.as_downstream_mut().write_continue_response().await?;
         }

@@ -1,4 +1,5 @@
-//! Reads the PROXY protocol's header from a connection, and leaves all other bytes in the socket for TLS or HTTP.
+//! Reads the PROXY protocol's header from a connection, and leaves all other bytes in the socket for TLS or
+//! HTTP.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -26,7 +27,8 @@ pub async fn read_client(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     }
 }
 
-/// Reports an incomplete header as `WouldBlock`, so that tokio waits for more bytes although the socket is readable.
+/// Reports an incomplete header as `WouldBlock`, so that tokio waits for more bytes although the socket is
+/// readable.
 fn peek(stream: &TcpStream) -> io::Result<Preamble> {
     let mut buffer = [0; MAX_LEN];
     let (len, _) = recv(stream, &mut buffer[..], RecvFlags::PEEK)?;

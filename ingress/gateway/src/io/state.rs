@@ -1,5 +1,5 @@
-//! The state that all threads of a worker share: the limits, and the configuration that the agent sent last. The configuration is
-//! replaced as a whole and read without a lock.
+//! The state that all threads of a worker share: the limits, and the configuration that the agent sent last.
+//! The configuration is replaced as a whole and read without a lock.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -44,7 +44,8 @@ pub struct State {
 }
 
 impl State {
-    /// Returns the state, and an error message for each unusable part of the feed. Unchanged parts are reused from `previous`, with their counters.
+    /// Returns the state, and an error message for each unusable part of the feed. Unchanged parts are reused
+    /// from `previous`, with their counters.
     pub fn new(feed: &Feed, previous: &State) -> (State, Vec<String>) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);

@@ -1,5 +1,5 @@
-//! Sends the gateway's own requests to authentication services (`forwardauth`) and to services that provide error pages (`errors`).
-//! Connections are reused.
+//! Sends the gateway's own requests to authentication services (`forwardauth`) and to services that provide
+//! error pages (`errors`). Connections are reused.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -70,7 +70,8 @@ impl SubrequestClient {
             .await
     }
 
-    /// The future is boxed. Otherwise it would enlarge the future of every request, although few requests need a subrequest.
+    /// The future is boxed. Otherwise it would enlarge the future of every request, although few requests
+    /// need a subrequest.
     async fn with_timeout(
         &self,
         future: Pin<Box<impl Future<Output = Result<Subresponse, Error>>>>,
@@ -84,7 +85,8 @@ impl SubrequestClient {
             .ok()
     }
 
-    /// Logs an error at most once per [`WARN_INTERVAL`], because all requests of a router may fail for the same reason.
+    /// Logs an error at most once per [`WARN_INTERVAL`], because all requests of a router may fail for the
+    /// same reason.
     fn log_failure(&self, uri: &Uri, error: &Error) {
         let mut last = self.last_warning.lock();
         if last.is_none_or(|last| last.elapsed() > WARN_INTERVAL) {

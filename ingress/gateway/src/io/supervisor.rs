@@ -1,5 +1,6 @@
-//! PID 1 of the gateway's container. It opens the listening sockets and keeps a worker process running to serve them. The sockets stay
-//! open while a worker is replaced, so no client sees "connection refused" during a crash or an upgrade.
+//! PID 1 of the gateway's container. It opens the listening sockets and keeps a worker process running to
+//! serve them. The sockets stay open while a worker is replaced, so no client sees "connection refused"
+//! during a crash or an upgrade.
 
 use std::ffi::OsString;
 use std::io;
@@ -31,12 +32,14 @@ pub struct Options {
     /// The ports for HTTP and HTTPS. They are bound on all addresses.
     pub http: u16,
     pub https: u16,
-    /// The workers' program, which must call [`super::worker::run`]. If the file is replaced, a worker from the new file takes over.
+    /// The workers' program, which must call [`super::worker::run`]. If the file is replaced, a worker from
+    /// the new file takes over.
     pub program: PathBuf,
     pub arguments: Vec<OsString>,
 }
 
-/// How long connections are still accepted after the shutdown signal. The signal arrives once all nodes have been told to stop sending new connections.
+/// How long connections are still accepted after the shutdown signal. The signal arrives once all nodes have
+/// been told to stop sending new connections.
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +67,8 @@ struct Worker {
     channel: tokio::net::UnixStream,
 }
 
-/// Tracks the workers: the current one, its successor that is still starting, and old ones that are draining their connections.
+/// Tracks the workers: the current one, its successor that is still starting, and old ones that are draining
+/// their connections.
 struct Supervisor {
     options: Options,
     listeners: Vec<Listener>,
@@ -120,7 +124,8 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
         child_exited.recv().await;
         supervisor.reap();
     }
-    // The container's network disappears with its last process. Wait, so that clients can receive the remaining bytes.
+    // The container's network disappears with its last process. Wait, so that clients can receive the
+    // remaining bytes.
     tokio::time::sleep(SHUTDOWN_DELAY).await;
     Ok(())
 }
@@ -184,7 +189,8 @@ impl Supervisor {
             let current = self.current.take_if(|worker| worker.process == process);
             if let Some(current) = current {
                 warn!("the worker ended ({status:?}); another one starts");
-                // A worker that fails at once is restarted only at the next tick, so that it does not keep the machine busy.
+                // A worker that fails at once is restarted only at the next tick, so that it does not keep
+                // the machine busy.
                 if current.start.elapsed() > POLL_INTERVAL {
                     self.reconcile();
                 }
@@ -248,7 +254,8 @@ fn version(program: &Path) -> Option<Version> {
     })
 }
 
-/// Binds one socket per core and port. The kernel spreads connections over them, so that a worker's threads need not share a queue.
+/// Binds one socket per core and port. The kernel spreads connections over them, so that a worker's threads
+/// need not share a queue.
 fn bind(http: u16, https: u16) -> Result<Vec<Listener>, Error> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut listeners = Vec::new();

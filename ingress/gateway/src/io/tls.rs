@@ -1,5 +1,6 @@
-//! Handles TLS handshakes with clients. A client gets the certificate for the requested name (SNI), or a self-signed one if that name
-//! has no certificate yet. An ACME server gets the response to its challenge (tls-alpn-01, RFC 8737).
+//! Handles TLS handshakes with clients. A client gets the certificate for the requested name (SNI), or a
+//! self-signed one if that name has no certificate yet. An ACME server gets the response to its challenge
+//! (tls-alpn-01, RFC 8737).
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Chooses the task for the next request. For each task behind the gateway, tracks the open requests and the refused connections.
+//! Chooses the task for the next request. For each task behind the gateway, tracks the open requests and the
+//! refused connections.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -20,11 +21,14 @@ use crate::feed::{Backend, Feed};
 
 /// How long a task is avoided after it refused a connection.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(1);
-/// The idle timeout for connections to tasks. It is shorter than the tasks' own timeouts (2 s in gunicorn, 5 s in Node and uvicorn). Otherwise a non-idempotent request could be lost on a connection that the task is just closing; see [`super::dial`].
+/// The idle timeout for connections to tasks. It is shorter than the tasks' own timeouts (2 s in gunicorn, 5
+/// s in Node and uvicorn). Otherwise a non-idempotent request could be lost on a connection that the task is
+/// just closing; see [`super::dial`].
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The maximum number of streams on one HTTP/2 connection to a task.
 const MAX_STREAMS: usize = 100;
-/// How many response bytes a task may send before the gateway reads them. This allows 1 Gbit/s at a round-trip time of 2 ms.
+/// How many response bytes a task may send before the gateway reads them. This allows 1 Gbit/s at a
+/// round-trip time of 2 ms.
 const STREAM_WINDOW_SIZE: u32 = 256 * 1024;
 /// The size of a socket's buffers if the container has a memory limit, in bytes. The kernel doubles it.
 const SOCKET_BUFFER_SIZE: usize = 128 * 1024;
@@ -41,7 +45,8 @@ pub struct Task {
     pub id: String,
     /// The value of the sticky cookie that names this task. All gateways compute the same value.
     cookie: String,
-    /// Keeps the pooled connections of different tasks apart, even if a task gets the address of a former task.
+    /// Keeps the pooled connections of different tasks apart, even if a task gets the address of a former
+    /// task.
     group: u64,
     open_requests: AtomicU32,
     /// When the task's cooldown ends, in milliseconds after [`Tasks::start`].
@@ -136,7 +141,8 @@ impl Tasks {
         known.any(|task| !tried.iter().any(|other| Arc::ptr_eq(other, task)))
     }
 
-    /// Starts a cooldown of [`FAILURE_COOLDOWN`] for a task that refused a connection. The task is avoided, unless all other tasks are cooling down too. Returns false if the task was already cooling down.
+    /// Starts a cooldown of [`FAILURE_COOLDOWN`] for a task that refused a connection. The task is avoided,
+    /// unless all other tasks are cooling down too. Returns false if the task was already cooling down.
     pub fn start_cooldown(&self, task: &Task) -> bool {
         let is_new = !self.is_cooling_down(task);
         let ends = (self.start.elapsed() + FAILURE_COOLDOWN).as_millis();
@@ -178,7 +184,9 @@ impl ActiveRequest {
         &self.task.cookie
     }
 
-    /// Builds pingora's options for connecting to the task. `is_upgrade` forces HTTP/1, which a protocol upgrade (WebSocket) requires. `has_memory_limit` fixes the size of the receive buffer, which the kernel would otherwise grow to several megabytes.
+    /// Builds pingora's options for connecting to the task. `is_upgrade` forces HTTP/1, which a protocol
+    /// upgrade (WebSocket) requires. `has_memory_limit` fixes the size of the receive buffer, which the
+    /// kernel would otherwise grow to several megabytes.
     pub fn peer(
         &self,
         address: SocketAddr,
@@ -208,7 +216,8 @@ impl ActiveRequest {
         options.verify_cert = false;
         options.verify_hostname = false;
         options.max_h2_streams = MAX_STREAMS;
-        // Clients share a connection to a task. Clients that read nothing must not use up the window of the others.
+        // Clients share a connection to a task. Clients that read nothing must not use up the window of the
+        // others.
         options.h2_stream_window_size = Some(STREAM_WINDOW_SIZE);
         options.h2_connection_window_size = Some(2 * STREAM_WINDOW_SIZE * MAX_STREAMS as u32);
         options.alpn = match scheme {

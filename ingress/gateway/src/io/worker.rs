@@ -1,5 +1,6 @@
-//! The process that serves clients. It gets its sockets from the supervisor and its routes from the agent. It runs one thread per
-//! core. Each thread has its own runtime and its own connections to tasks, so threads never wait for each other.
+//! The process that serves clients. It gets its sockets from the supervisor and its routes from the agent. It
+//! runs one thread per core. Each thread has its own runtime and its own connections to tasks, so threads
+//! never wait for each other.
 //!
 //! On SIGTERM, the worker stops accepting, closes each connection after its current request, and then exits.
 
@@ -50,7 +51,8 @@ pub struct Options {
     pub feed: PathBuf,
     /// How long active connections may stay open after SIGTERM.
     pub drain_timeout: Duration,
-    /// The maximum number of connections per address (per /64 for IPv6). The same limit applies to open HTTP/2 requests.
+    /// The maximum number of connections per address (per /64 for IPv6). The same limit applies to open
+    /// HTTP/2 requests.
     pub max_connections_per_client: u32,
     /// The memory limit of the container, in bytes.
     pub memory: Option<u64>,
@@ -83,11 +85,13 @@ fn failed(what: &'static str) -> impl Fn(std::io::Error) -> Error {
     move |error| Error::System(what, error)
 }
 
-/// Serves clients until SIGTERM. The caller must then exit the process, because the worker's threads keep running.
+/// Serves clients until SIGTERM. The caller must then exit the process, because the worker's threads keep
+/// running.
 ///
 /// # Errors
 ///
-/// The process was not started by [`super::supervisor::supervise`], or the system has no memory or threads left.
+/// The process was not started by [`super::supervisor::supervise`], or the system has no memory or threads
+/// left.
 pub async fn run(options: Options) -> Result<(), Error> {
     // Silence pingora, which logs every client that disconnects early. The gateway does its own logging.
     log::set_max_level(log::LevelFilter::Off);
@@ -142,7 +146,8 @@ pub async fn run(options: Options) -> Result<(), Error> {
 
     tokio::select! {
         _ = terminate.recv() => drop(replace.send_replace(true)),
-        // No worker takes over. Keep accepting for a moment, because queued connections would be lost when the sockets close.
+        // No worker takes over. Keep accepting for a moment, because queued connections would be lost when
+        // the sockets close.
         _ = interrupt.recv() => drop(tokio::spawn(async move {
             tokio::time::sleep(SHUTDOWN_ACCEPT_PERIOD).await;
             replace.send_replace(true);
@@ -181,7 +186,8 @@ async fn supervisor_exited(channel: &mut UnixStream) {
     channel.read_u8().await.ok();
 }
 
-/// Starts one thread per pair of HTTP and HTTPS sockets. The supervisor creates one pair per core. Returns a shutdown sender for each thread.
+/// Starts one thread per pair of HTTP and HTTPS sockets. The supervisor creates one pair per core. Returns a
+/// shutdown sender for each thread.
 fn spawn_threads(
     gateway: &Arc<Gateway>,
     listeners: Vec<Listener>,
@@ -235,7 +241,8 @@ fn spawn_threads(
     Ok(threads)
 }
 
-/// Sets the socket options on the listener. On Linux, accepted connections inherit them, which saves system calls.
+/// Sets the socket options on the listener. On Linux, accepted connections inherit them, which saves system
+/// calls.
 fn configure_listener(listener: &Listener, has_memory_limit: bool) -> std::io::Result<()> {
     listener.socket.set_nonblocking(true)?;
     let socket = SockRef::from(&listener.socket);
@@ -253,7 +260,9 @@ fn configure_listener(listener: &Listener, has_memory_limit: bool) -> std::io::R
 
 /// Creates an in-memory file with a placeholder CA certificate.
 ///
-/// The certificates of tasks are not verified. But pingora needs at least one CA to make a TLS connection, and a container may have none. Without this file, each thread would also keep two copies of all the system's CAs.
+/// The certificates of tasks are not verified. But pingora needs at least one CA to make a TLS connection,
+/// and a container may have none. Without this file, each thread would also keep two copies of all the
+/// system's CAs.
 fn placeholder_ca_file() -> Result<OwnedFd, Error> {
     let file = memfd_create("authorities", MFdFlags::MFD_CLOEXEC)
         .map_err(|error| failed("making a file")(error.into()))?;

@@ -1,5 +1,6 @@
-//! Tests the gateway between Chromium and real applications (PHP, Django under gunicorn, and a WebSocket server). This file starts the
-//! gateway, and `run.mjs` starts the other programs. The test cases are in `cases.mjs`.
+//! Tests the gateway between Chromium and real applications (PHP, Django under gunicorn, and a WebSocket
+//! server). This file starts the gateway, and `run.mjs` starts the other programs. The test cases are in
+//! `cases.mjs`.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 #[path = "../gateway/stage.rs"]
@@ -20,7 +21,8 @@ const PHP: u16 = 8001;
 const DJANGO: u16 = 8002;
 const WEBSOCKET: u16 = 8003;
 
-/// A service at `NAME.test` over HTTP and HTTPS, with compression, and with a gateway cookie in addition to the application's own.
+/// A service at `NAME.test` over HTTP and HTTPS, with compression, and with a gateway cookie in addition to
+/// the application's own.
 fn service(name: &str, address: Ipv4Addr, port: u16, middleware: Option<(&str, &str)>) -> ExposedService {
     let mut labels = vec![
         (

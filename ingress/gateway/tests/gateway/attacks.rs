@@ -1,4 +1,5 @@
-//! Tests attacks from the internet against a real gateway process. An ordinary client must still be served during each attack.
+//! Tests attacks from the internet against a real gateway process. An ordinary client must still be served
+//! during each attack.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! HTTP servers that play the role of tasks in these tests. Each has its own loopback address, and reports the requests it receives.
+//! HTTP servers that play the role of tasks in these tests. Each has its own loopback address, and reports
+//! the requests it receives.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -67,7 +68,8 @@ impl Task {
     /// An address that refuses connections.
     pub fn absent(id: &str) -> Task {
         static NEXT: AtomicU32 = AtomicU32::new(1);
-        // Each process starts at its own /24 in 127.128.0.0/9, because nextest runs tests in parallel processes.
+        // Each process starts at its own /24 in 127.128.0.0/9, because nextest runs tests in parallel
+        // processes.
         let index = (std::process::id() << 8) + NEXT.fetch_add(1, Ordering::Relaxed);
         let address = IpAddr::V4(Ipv4Addr::new(127, 128, 0, 0) | Ipv4Addr::from(index % (1 << 23)));
         Task {

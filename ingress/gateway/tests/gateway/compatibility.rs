@@ -1,5 +1,5 @@
-//! Tests unusual behaviour of real clients and applications. Examples are cookies split over many headers, unencoded targets, streamed
-//! pages, HTTP/1.0, and protocol upgrades.
+//! Tests unusual behaviour of real clients and applications. Examples are cookies split over many headers,
+//! unencoded targets, streamed pages, HTTP/1.0, and protocol upgrades.
 
 use std::io::Write;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Tests that the gateway counts each request exactly once, under the right router, in its reports to the agent.
+//! Tests that the gateway counts each request exactly once, under the right router, in its reports to the
+//! agent.
 
 use bytes::Bytes;
 use http::{Request, StatusCode};

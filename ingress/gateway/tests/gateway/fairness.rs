@@ -1,5 +1,5 @@
-//! Tests that greedy clients cannot lock out other clients. The greedy clients try to use up the gateway's memory, its queue for
-//! password checks, and its connections to tasks.
+//! Tests that greedy clients cannot lock out other clients. The greedy clients try to use up the gateway's
+//! memory, its queue for password checks, and its connections to tasks.
 
 use std::collections::HashSet;
 

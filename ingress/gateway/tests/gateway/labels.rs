@@ -1,4 +1,5 @@
-//! Tests that the table of labels in `docs/reference/gateway-labels.md` matches the program's list. `INSTA_UPDATE=always` rewrites the table.
+//! Tests that the table of labels in `docs/reference/gateway-labels.md` matches the program's list.
+//! `INSTA_UPDATE=always` rewrites the table.
 
 use std::fs;
 

@@ -104,7 +104,8 @@ async fn is_complete(response: hyper::Result<Response<Incoming>>) -> bool {
     }
 }
 
-/// A truncated file must not look like a short one. If the gateway notices the truncation early enough, it sends no response at all.
+/// A truncated file must not look like a short one. If the gateway notices the truncation early enough, it
+/// sends no response at all.
 #[tokio::test]
 async fn a_broken_answer_never_looks_complete() {
     for head in [
@@ -164,7 +165,8 @@ async fn a_connection_that_the_task_closes_is_no_error() {
     }
 }
 
-/// Many servers close idle connections after a few seconds, and a request that comes at this moment can be lost.
+/// Many servers close idle connections after a few seconds, and a request that comes at this moment can be
+/// lost.
 #[tokio::test]
 async fn a_connection_that_idled_gets_no_request() {
     let connections = Arc::new(AtomicU32::new(0));

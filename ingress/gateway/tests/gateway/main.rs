@@ -1,5 +1,5 @@
-//! Tests the gateway from the outside, with a real supervisor and real workers. A small fake agent supplies the routes. Each task is
-//! an HTTP server on its own loopback address.
+//! Tests the gateway from the outside, with a real supervisor and real workers. A small fake agent supplies
+//! the routes. Each task is an HTTP server on its own loopback address.
 //!
 //! Each gateway process runs this test program again: see `supervisor` and `worker` in `stage.rs`.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]

@@ -1,4 +1,5 @@
-//! Tests the middlewares that are slow or need the network: authentication services, custom error pages and password checks.
+//! Tests the middlewares that are slow or need the network: authentication services, custom error pages and
+//! password checks.
 
 use http::StatusCode;
 use http_body_util::BodyExt;

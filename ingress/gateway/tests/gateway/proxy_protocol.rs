@@ -1,4 +1,5 @@
-//! Tests who may send a PROXY header, and which limits then apply. `tests/tests/web/load_balancer.rs` tests with HAProxy.
+//! Tests who may send a PROXY header, and which limits then apply. `tests/tests/web/load_balancer.rs` tests
+//! with HAProxy.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Changes one value of a JSON document. The value mostly keeps its type, because a wrong type ends the way in the parser.
+//! Changes one value of a JSON document. The value mostly keeps its type, because a wrong type ends the way
+//! in the parser.
 
 use serde_json::{Map, Value, json};
 

@@ -1,5 +1,5 @@
-//! Changes one field of a protobuf message, and corrects the lengths around the field. The wire format alone says enough for that
-//! (<https://protobuf.dev/programming-guides/encoding/>), so no schema is needed.
+//! Changes one field of a protobuf message, and corrects the lengths around the field. The wire format alone
+//! says enough for that (<https://protobuf.dev/programming-guides/encoding/>), so no schema is needed.
 
 use super::source::Source;
 use super::{bytes, text};

@@ -1,8 +1,10 @@
-//! Chooses what goes into an input: numbers at the limits of their types, words of the target's dictionary, and awkward texts.
+//! Chooses what goes into an input: numbers at the limits of their types, words of the target's dictionary,
+//! and awkward texts.
 
 use skep_sim::SeededRng;
 
-/// Texts that parsers often mishandle. Some characters take several bytes, and some change their length with their case.
+/// Texts that parsers often mishandle. Some characters take several bytes, and some change their length with
+/// their case.
 #[rustfmt::skip]
 const AWKWARD: &[&str] = &[
     "", " ", "\t", "\0", "\r", "é", "İ", "K", "ß", "\u{a0}", "\u{2028}", "\u{1f41d}", ".", "..", "/", "//", "\\", "%", "%00", "%2e", "%2f",
@@ -60,7 +62,8 @@ impl<'a> Source<'a> {
         AWKWARD[self.below(AWKWARD.len())]
     }
 
-    /// How often to repeat a piece of `bytes` bytes. The largest counts show deep recursion and quadratic time.
+    /// How often to repeat a piece of `bytes` bytes. The largest counts show deep recursion and quadratic
+    /// time.
     pub fn repeats(&mut self, bytes: usize) -> usize {
         let count = *self.pick(&[2, 2, 3, 3, 8, 17, 64, 65, 256, 1000, 30_000]);
         count.min(30_000 / bytes.max(1)).max(2)

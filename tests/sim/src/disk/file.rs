@@ -1,4 +1,5 @@
-//! Models the content of one file: what the page cache holds, what the disk holds, and the writes between the two.
+//! Models the content of one file: what the page cache holds, what the disk holds, and the writes between the
+//! two.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -103,8 +104,9 @@ impl File {
         self.durable.len = self.cached.len;
     }
 
-    /// After a failed fsync, Linux marks the dirty pages as clean. Readers still see the new data, but no later fsync writes it (Rebello
-    /// et al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020).
+    /// After a failed fsync, Linux marks the dirty pages as clean. Readers still see the new data, but no
+    /// later fsync writes it (Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC
+    /// 2020).
     pub(super) fn fail_to_sync(&mut self) {
         self.unsynced.retain(|change| matches!(change, Change::Len(_)));
     }
@@ -114,7 +116,8 @@ impl File {
         File::with_content(self.durable.clone())
     }
 
-    /// The file after a power cut that a random choice of the unsynced changes survives. With `tears`, a write may survive in part.
+    /// The file after a power cut that a random choice of the unsynced changes survives. With `tears`, a
+    /// write may survive in part.
     pub(super) fn with_some_unsynced(&self, tears: bool, rng: &mut SeededRng) -> File {
         // The loss of a single write is as interesting as the loss of many.
         let rarity = *rng.pick(&[2, 2, 8]);

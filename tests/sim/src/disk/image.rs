@@ -1,5 +1,6 @@
-//! Models a file system at one moment, and what a crash leaves of it. The model promises only what POSIX promises: a rename is atomic,
-//! a file's content is durable after an fsync of the file, and a name is durable after an fsync of its folder.
+//! Models a file system at one moment, and what a crash leaves of it. The model promises only what POSIX
+//! promises: a rename is atomic, a file's content is durable after an fsync of the file, and a name is
+//! durable after an fsync of its folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;

@@ -16,7 +16,8 @@ pub fn awake(arguments: &Arguments<'_>) -> Result<(), String> {
     }
 }
 
-/// Pins this process to the CPU that `--cpu` names. Where the scheduler puts two programs affects the figures more than their network.
+/// Pins this process to the CPU that `--cpu` names. Where the scheduler puts two programs affects the figures
+/// more than their network.
 pub fn pin(arguments: &Arguments<'_>) -> Result<(), String> {
     let Some(text) = arguments.value("--cpu") else {
         return Ok(());

@@ -1,4 +1,5 @@
-//! `load --kind questions`: keeps a fixed number of queries in flight to a name server, and measures each response time. Also sets the timeout after which a query counts as lost.
+//! `load --kind questions`: keeps a fixed number of queries in flight to a name server, and measures each
+//! response time. Also sets the timeout after which a query counts as lost.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;

@@ -1,5 +1,5 @@
-//! `skep-testbox target`: the server for `skep-testbox load`. It does as little work as possible, so that the benchmark measures the
-//! network. It also reports its own CPU time.
+//! `skep-testbox target`: the server for `skep-testbox load`. It does as little work as possible, so that the
+//! benchmark measures the network. It also reports its own CPU time.
 
 use std::io::{ErrorKind, IoSliceMut, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -17,7 +17,8 @@ use crate::serve;
 
 /// The size of every message except those of a stream, in bytes.
 pub const MESSAGE_SIZE: usize = 64;
-/// The first byte of a connection's first message selects its mode. This mode sends a response to each message.
+/// The first byte of a connection's first message selects its mode. This mode sends a response to each
+/// message.
 pub const REQUESTS: u8 = b'r';
 /// This mode sends one response.
 pub const CONNECTS: u8 = b'c';
@@ -196,7 +197,8 @@ pub fn fetch_report(address: SocketAddr) -> Result<Report, String> {
     })
 }
 
-/// Sends one message on a new connection, and returns the response. The target closes first, because the side that does keeps its port in TIME_WAIT for a minute.
+/// Sends one message on a new connection, and returns the response. The target closes first, because the side
+/// that does keeps its port in TIME_WAIT for a minute.
 pub fn exchange(address: SocketAddr, kind: u8) -> std::io::Result<[u8; MESSAGE_SIZE]> {
     let mut connection = open(address)?;
     let mut message = [kind; MESSAGE_SIZE];

@@ -41,7 +41,8 @@ fn begin(options: &Options, kind: u8) -> std::io::Result<TcpStream> {
     Ok(connection)
 }
 
-/// Linux's default. A machine may be configured differently, and with BBR, for example, a stream's speed depends more on timers than on the network path.
+/// Linux's default. A machine may be configured differently, and with BBR, for example, a stream's speed
+/// depends more on timers than on the network path.
 const CONGESTION_CONTROL: &str = "cubic";
 
 /// Sends as many bytes as possible.

@@ -1,5 +1,5 @@
-//! Runs one connection of `skep-testbox session` (echo, idle, stream or UDP). Sends the data, checks the answers, and ends the
-//! connection on a timeout or error.
+//! Runs one connection of `skep-testbox session` (echo, idle, stream or UDP). Sends the data, checks the
+//! answers, and ends the connection on a timeout or error.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
@@ -90,7 +90,8 @@ pub struct Flow {
     next_line: u64,
 }
 
-/// A node may die after it has acknowledged a request and before it responds. The client then has nothing to retransmit, and learns that the connection is dead only through a keepalive.
+/// A node may die after it has acknowledged a request and before it responds. The client then has nothing to
+/// retransmit, and learns that the connection is dead only through a keepalive.
 fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
     const SECONDS: u32 = 1;
     socket::setsockopt(stream, sockopt::TcpKeepIdle, &SECONDS)?;
@@ -201,7 +202,8 @@ impl Flow {
         }
     }
 
-    /// A stream only receives, and would wait for a dead server until its timeout. Sending a final line triggers a reset instead.
+    /// A stream only receives, and would wait for a dead server until its timeout. Sending a final line
+    /// triggers a reset instead.
     fn needs_final_request(&self) -> bool {
         self.waiting.is_none() || (self.kind == Kind::Stream && !self.said_last_word)
     }

@@ -1,5 +1,5 @@
-//! Collects the alerts of Prometheus and of the webhook. Also shortens the durations in the alert rules, so that a test can wait for
-//! them.
+//! Collects the alerts of Prometheus and of the webhook. Also shortens the durations in the alert rules, so
+//! that a test can wait for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ use crate::DEFAULT_TIMEOUT;
 const RULES: &str = "packaging/prometheus/skep.rules.yml";
 /// The query for all alerts that have fired so far.
 const FIRED: &str = "last_over_time(ALERTS{alertstate=\"firing\"}[1h])";
-/// The series that describe the machine and not the test: Docker's disk, and the CPUs of nodes without fake statistics (`made::fake_cpu_stats`).
+/// The series that describe the machine and not the test: Docker's disk, and the CPUs of nodes without fake
+/// statistics (`made::fake_cpu_stats`).
 const IGNORED_SERIES: &str =
     "skep_node_filesystem_.*;.*;/var/lib/docker|skep_node_cpu_seconds_total;node[^1];";
 /// How long a fault must last before the webhook gets an alert.
@@ -34,14 +35,16 @@ pub struct AlertCollector<'a> {
     prometheus: Prometheus<'a>,
 }
 
-/// The rules as they are shipped, with minutes that last a second: `for: 5m` becomes `for: 5s`, and `[15m]` becomes `[15s]`. The horizon
-/// of a disk that fills and the age of a node's certificate follow. Other thresholds stay.
+/// The rules as they are shipped, with minutes that last a second: `for: 5m` becomes `for: 5s`, and `[15m]`
+/// becomes `[15s]`. The horizon of a disk that fills and the age of a node's certificate follow. Other
+/// thresholds stay.
 fn shorten_durations(rules: &str) -> Result<String> {
     let mut text = String::new();
     for line in rules.lines() {
         let line = match line.trim_start().strip_prefix("for: ") {
             Some(time) => format!("        for: {}", time.replace('m', "s")),
-            // These windows bridge missed scrapes. A scrape times out after a second here, so a busy machine misses many.
+            // These windows bridge missed scrapes. A scrape times out after a second here, so a busy machine
+            // misses many.
             None if line.contains("last_over_time(skep_node_") => line.replace("[5m]", "[20s]"),
             None => line.replace("m]", "s]"),
         };
@@ -175,7 +178,8 @@ impl AlertCollector<'_> {
                     ends == 1 && said.last().is_some_and(|last| last.state == "resolved"),
                     "{id}: {said:?}"
                 );
-                // A fault is reported again if it gets worse, or if the leader dies right after sending. `alerts.rs` tests that nothing else is reported twice.
+                // A fault is reported again if it gets worse, or if the leader dies right after sending.
+                // `alerts.rs` tests that nothing else is reported twice.
                 let severities: BTreeSet<&str> = said.iter().map(|said| said.severity.as_str()).collect();
                 ensure!(
                     said.len() <= severities.len() + 2,

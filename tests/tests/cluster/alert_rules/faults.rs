@@ -30,7 +30,8 @@ fn create(first: &Node, name: &str, options: &[&str]) -> Result<()> {
     first.docker_ok(&[&create[..], options].concat()).map(drop)
 }
 
-/// The node gets a certificate that lasts an hour. All later ones last 90 days. The managers also notice sooner that a node is silent.
+/// The node gets a certificate that lasts an hour. All later ones last 90 days. The managers also notice
+/// sooner that a node is silent.
 pub fn short_lived_certificate(Roles { first, cut, .. }: Roles) -> Result<()> {
     let expiry = |time: &str| first.docker_ok(&["swarm", "update", "--cert-expiry", time]);
     expiry("1h")?;
@@ -67,7 +68,8 @@ pub fn healthy_services(first: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Gives the node's agent fake CPU statistics until the result is dropped. Real load would harm whatever else this machine does.
+/// Gives the node's agent fake CPU statistics until the result is dropped. Real load would harm whatever else
+/// this machine does.
 pub fn fake_cpu_stats(first: &Node) -> Result<Background> {
     let script = workspace().join("tests/tests/clients/processors.py");
     let program = first.start_program(&["python3", &script.display().to_string(), "/run/stat", BUSY])?;
@@ -84,7 +86,8 @@ pub fn fake_host_load(first: &Node) -> Result<()> {
     sh(first, &format!("touch {BUSY}\n{script}"))
 }
 
-/// The node works, but a firewall separates it from all managers. So it misses the renewal of all certificates.
+/// The node works, but a firewall separates it from all managers. So it misses the renewal of all
+/// certificates.
 pub fn cut_off(Roles { first, cut, .. }: Roles) -> Result<()> {
     sh(
         cut,

@@ -1,5 +1,6 @@
-//! Builds three rented servers. The swarm uses the private `eth0`. The public `eth1` has a routed /32 and the default route. The
-//! client is also the provider's router, which drops packets with a source address that it does not route to their sender.
+//! Builds three rented servers. The swarm uses the private `eth0`. The public `eth1` has a routed /32 and the
+//! default route. The client is also the provider's router, which drops packets with a source address that it
+//! does not route to their sender.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! Tests a boot in which the node gets its IP address late. Docker must not wait for Skep's network. Containers with a restart policy
-//! must start once the network is up.
+//! Tests a boot in which the node gets its IP address late. Docker must not wait for Skep's network.
+//! Containers with a restart policy must start once the network is up.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Tests `docker network create` with drivers of plugins, before and after `swarm init`. The answers must match Docker 20.10.
+//! Tests `docker network create` with drivers of plugins, before and after `swarm init`. The answers must
+//! match Docker 20.10.
 
 use anyhow::{Result, ensure};
 use skep_tests::{Node, until};

@@ -1,8 +1,10 @@
-//! Saves and restores the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer. After each restore, every
-//! database passes its own check and has each commit that it confirmed before the backup began.
+//! Saves and restores the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer. After
+//! each restore, every database passes its own check and has each commit that it confirmed before the backup
+//! began.
 //!
-//! CI uses a folder as the repository. If `SKEP_WEED` names the program `weed` of SeaweedFS, a second test uses its S3 server, kills
-//! processes in the middle of a freeze and of a restore, and loses a node. That test leaves the cluster with two nodes.
+//! CI uses a folder as the repository. If `SKEP_WEED` names the program `weed` of SeaweedFS, a second test
+//! uses its S3 server, kills processes in the middle of a freeze and of a restore, and loses a node. That
+//! test leaves the cluster with two nodes.
 
 use std::fs;
 use std::time::Duration;
@@ -48,7 +50,8 @@ pub fn status(node: &Node) -> Result<String> {
     Ok(node.skep_output(&["status"])?.stdout)
 }
 
-/// Writes the password that `skep volume repository` has shown into a file that all nodes can read, and returns its path.
+/// Writes the password that `skep volume repository` has shown into a file that all nodes can read, and
+/// returns its path.
 fn save_password(fixture: &Fixture, output: &str) -> Result<String> {
     let password = output
         .lines()
@@ -122,7 +125,8 @@ pub fn in_a_folder(site: &Fixture) -> Result<()> {
     result.and(skep(other, "volume repository --off").map(drop))
 }
 
-/// The image of PostgreSQL 17 has `VOLUME /var/lib/postgresql/data`, and people mount their volume one level above.
+/// The image of PostgreSQL 17 has `VOLUME /var/lib/postgresql/data`, and people mount their volume one level
+/// above.
 fn anonymous_volume_is_reported(node: &Node) -> Result<()> {
     let docker = |line: &str| node.docker_ok(&line.split(' ').collect::<Vec<_>>());
     node.engine(&["create", "--name", "template", "busybox", "true"])?

@@ -1,8 +1,9 @@
-//! Fills the real disks of two nodes, one after the other: first that of a copy's standby node, then that of the node with the data. Nothing
-//! may be lost, the task must go on, and the data must be able to leave the full disk.
+//! Fills the real disks of two nodes, one after the other: first that of a copy's standby node, then that of
+//! the node with the data. Nothing may be lost, the task must go on, and the data must be able to leave the
+//! full disk.
 //!
-//! This test runs only with `SKEP_COPY_FAULTS`. CI fills the disk of a move's target (`cluster/volumes.rs`), and disks without a cluster
-//! (`agent/storage/tests/folders/`).
+//! This test runs only with `SKEP_COPY_FAULTS`. CI fills the disk of a move's target (`cluster/volumes.rs`),
+//! and disks without a cluster (`agent/storage/tests/folders/`).
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

@@ -1,8 +1,10 @@
-//! Three managers with the service `db`, which has one volume for each database. Holds a move at a step, and checks the data.
+//! Three managers with the service `db`, which has one volume for each database. Holds a move at a step, and
+//! checks the data.
 //!
-//! All nodes share the folder `witness`, where the service notes each commit that a database has confirmed (see
-//! `tests/src/images/databases.sh`). Each commit takes the next number from its own database. So a number appears twice in that list
-//! if a commit was lost, if a task started without its data, or if two tasks ran at once.
+//! All nodes share the folder `witness`, where the service notes each commit that a database has confirmed
+//! (see `tests/src/images/databases.sh`). Each commit takes the next number from its own database. So a
+//! number appears twice in that list if a commit was lost, if a task started without its data, or if two
+//! tasks ran at once.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -157,7 +159,8 @@ impl Fixture {
         bail!("{} stays the leader", source.name())
     }
 
-    /// Starts a move, and returns when it has reached the step. Before `Moved`, the move cannot end until [`Fixture::release`].
+    /// Starts a move, and returns when it has reached the step. Before `Moved`, the move cannot end until
+    /// [`Fixture::release`].
     pub fn begin(&self, target: &Node, step: Step) -> Result<()> {
         match step {
             Step::Accepted | Step::Copying => drop_packets(target, "quota over 4 mbytes")?,
@@ -220,7 +223,8 @@ impl Fixture {
         Ok(found.map_err(|error| self.with_tasks(&error))?.0)
     }
 
-    /// Checks that the service commits on this node, that each database passes its own check, and that no commit is lost.
+    /// Checks that the service commits on this node, that each database passes its own check, and that no
+    /// commit is lost.
     pub fn check_service(&self, home: &Node) -> Result<()> {
         let commits = wait::every(POLL_INTERVAL, "new commits", TIMEOUT, || {
             let task = self.task()?;
@@ -266,8 +270,9 @@ impl Fixture {
         DATABASES.iter().map(|name| self.last_confirmed(name)).collect()
     }
 
-    /// Waits until the databases go on from older data, and checks that this data has the commits up to `kept`. Then forgets the
-    /// commits that the restore has taken back. Returns the number of each database's first commit on the older data.
+    /// Waits until the databases go on from older data, and checks that this data has the commits up to
+    /// `kept`. Then forgets the commits that the restore has taken back. Returns the number of each
+    /// database's first commit on the older data.
     pub fn check_went_back_to(&self, kept: &[u64], home: &Node) -> Result<Vec<u64>> {
         let firsts = self.wait_for_older_data(kept)?;
         self.check_service(home).map(|()| firsts)
@@ -309,7 +314,8 @@ impl Fixture {
             .try_for_each(|name| Ok(fs::write(self.witness.join(name), "")?))
     }
 
-    /// Checks that no other node has data that a task could start on, and that no work folder is left. Removes what was retained.
+    /// Checks that no other node has data that a task could start on, and that no work folder is left.
+    /// Removes what was retained.
     pub fn check_leftovers(&self, home: &Node) -> Result<()> {
         for node in &self.cluster.nodes {
             let find = "cd /var/lib/docker/volumes; find . -mindepth 2 -maxdepth 3";

@@ -1,5 +1,6 @@
-//! Follows two services that share a volume through the events in which a task could start on wrong data. One manager and two
-//! workers. The model in `control/orchestrator/src/tests/volume_model.rs` tests many more histories.
+//! Follows two services that share a volume through the events in which a task could start on wrong data. One
+//! manager and two workers. The model in `control/orchestrator/src/tests/volume_model.rs` tests many more
+//! histories.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,8 +1,10 @@
-//! Copies the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer to another node, goes back to an earlier recovery point,
-//! and fails over. Afterwards, every database passes its own check and has each commit that it confirmed before the copy's recovery point.
+//! Copies the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer to another node,
+//! goes back to an earlier recovery point, and fails over. Afterwards, every database passes its own check
+//! and has each commit that it confirmed before the copy's recovery point.
 //!
-//! CI cuts the source off while its agent is down, and the copy takes over by itself. `SKEP_COPY_FAULTS=N` adds a pause of the
-//! whole source, and N rounds in which agents and the standby node are killed during copies and during a fail-over by hand.
+//! CI cuts the source off while its agent is down, and the copy takes over by itself. `SKEP_COPY_FAULTS=N`
+//! adds a pause of the whole source, and N rounds in which agents and the standby node are killed during
+//! copies and during a fail-over by hand.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -25,7 +27,8 @@ fn now_ns() -> Result<i64> {
         .try_into()?)
 }
 
-/// Waits until the copy has all commits that are confirmed now. Returns these commits, the copy's row, and its standby node.
+/// Waits until the copy has all commits that are confirmed now. Returns these commits, the copy's row, and
+/// its standby node.
 fn wait_for_standby<'a>(fixture: &'a Fixture, manager: &Node) -> Result<(Vec<u64>, Value, &'a Node)> {
     let confirmed = fixture.confirmed()?;
     let since = now_ns()?;
@@ -143,7 +146,8 @@ fn cut_off(site: &Fixture) -> Result<()> {
     label(standby, "--label-rm=skep.volume.failover")
 }
 
-/// The source is frozen until its standby has taken over, like a paused virtual machine. It resumes without a network, so only its own lease can stop the old task.
+/// The source is frozen until its standby has taken over, like a paused virtual machine. It resumes without a
+/// network, so only its own lease can stop the old task.
 fn resume_after_failover(site: &Fixture) -> Result<()> {
     let home = site.task_node()?;
     label(home, "--label-add=skep.volume.failover=20s")?;

@@ -1,4 +1,5 @@
-//! A Docker swarm of three machines with eleven stacks (`old_swarm.sh`), and the checks that it is intact in Docker Swarm or in Skep.
+//! A Docker swarm of three machines with eleven stacks (`old_swarm.sh`), and the checks that it is intact in
+//! Docker Swarm or in Skep.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ const LOGIN: &str = "dXNlcjpwYXNzd29yZA==";
 
 const SSH: &str = "mkdir -p /root/.ssh; echo 'StrictHostKeyChecking no
 LogLevel error' >/root/.ssh/config; systemctl enable --now ssh";
-/// What must be the same after every move. Services that return to Docker Swarm get new ids, so theirs are not listed.
+/// What must be the same after every move. Services that return to Docker Swarm get new ids, so theirs are
+/// not listed.
 const IDENTITY: &str = "docker info --format '{{.Swarm.Cluster.ID}}'
 docker node inspect --format '{{.ID}} {{.Description.Hostname}} {{.Spec.Role}} {{.Spec.Availability}} {{.Status.State}} \
 {{index .Spec.Labels \"disk\"}}' machine1 machine2 machine3
@@ -178,8 +180,8 @@ impl Swarm {
         Ok(())
     }
 
-    /// No database has ever started on another host, which would have made a volume there. Nor has the task with a bind mount. The job
-    /// has run once.
+    /// No database has ever started on another host, which would have made a volume there. Nor has the task
+    /// with a bind mount. The job has run once.
     pub fn check_data(&self) -> Result<()> {
         let volumes = self
             .machines

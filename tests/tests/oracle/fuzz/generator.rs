@@ -1,5 +1,5 @@
-//! Generates random requests for `fuzz.rs` from the API's schema. Chooses their paths, objects, filters and values, and how many are
-//! invalid.
+//! Generates random requests for `fuzz.rs` from the API's schema. Chooses their paths, objects, filters and
+//! values, and how many are invalid.
 
 use anyhow::{Context, Result};
 use serde_json::{Map, Value, json};
@@ -79,7 +79,8 @@ impl RequestGenerator<'_> {
         })
     }
 
-    /// Returns the value for `{id}`. Nodes are only read, never changed, because a drained node would be useless.
+    /// Returns the value for `{id}`. Nodes are only read, never changed, because a drained node would be
+    /// useless.
     fn reference(&mut self, path: &str) -> String {
         let there = if path.starts_with("/nodes") {
             "node1"

@@ -1,4 +1,5 @@
-//! Checks each state that a manager has, the changes from one state to the next, and the assignments that nodes receive.
+//! Checks each state that a manager has, the changes from one state to the next, and the assignments that
+//! nodes receive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

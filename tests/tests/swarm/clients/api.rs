@@ -1,4 +1,5 @@
-//! Tests API versions, the filters of lists, `docker events`, `docker info`, and the error for an update with an old version number.
+//! Tests API versions, the filters of lists, `docker events`, `docker info`, and the error for an update with
+//! an old version number.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};

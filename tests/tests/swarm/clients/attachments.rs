@@ -1,5 +1,5 @@
-//! Tests API requests about a standalone container. The requests follow each other faster than the docker CLI could send them. Each
-//! request must see what the previous request did to the container's overlay networks.
+//! Tests API requests about a standalone container. The requests follow each other faster than the docker CLI
+//! could send them. Each request must see what the previous request did to the container's overlay networks.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};

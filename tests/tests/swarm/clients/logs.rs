@@ -1,5 +1,6 @@
-//! Tests that `docker service logs` shows the output from all nodes, and that `--follow` survives crashes and updates. Also covers
-//! terminals, unreachable nodes, ended tasks, and the number of containers that a crash loop leaves behind.
+//! Tests that `docker service logs` shows the output from all nodes, and that `--follow` survives crashes and
+//! updates. Also covers terminals, unreachable nodes, ended tasks, and the number of containers that a crash
+//! loop leaves behind.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -27,7 +28,8 @@ pub const TESTS: &[Test<Fixture>] = &[
     ("containers_of_a_crash_loop_stay_at_the_limit", crash_loop),
 ];
 
-/// `sleep` ignores SIGTERM when it is a container's first process. Without this option, stopping its task takes 10 s.
+/// `sleep` ignores SIGTERM when it is a container's first process. Without this option, stopping its task
+/// takes 10 s.
 const NO_GRACE: &str = "--stop-grace-period=0s";
 
 /// Creates a service that runs a shell script, unlike the fixture's services, which run test servers.
@@ -94,7 +96,8 @@ fn logs_of_all_nodes(stage: &Fixture) -> Result<()> {
     stage.remove(&["talker"])
 }
 
-/// Sends more requests for one node than its queue holds, and opens more connections than a manager allows one address at a time.
+/// Sends more requests for one node than its queue holds, and opens more connections than a manager allows
+/// one address at a time.
 fn many_at_once(stage: &Fixture) -> Result<()> {
     let node = stage.node(2);
     let tasks = swarm::containers(&stage.cluster, "talker")?;

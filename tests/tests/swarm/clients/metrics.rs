@@ -1,5 +1,6 @@
-//! Tests metrics (`skep metrics on`) with a real Prometheus. Prometheus runs in a container on an overlay network, like a service. The
-//! nodes' firewalls allow only the swarm's ports, as described in docs/guides/monitoring.md.
+//! Tests metrics (`skep metrics on`) with a real Prometheus. Prometheus runs in a container on an overlay
+//! network, like a service. The nodes' firewalls allow only the swarm's ports, as described in
+//! docs/guides/monitoring.md.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::Background;

@@ -1,5 +1,5 @@
-//! Tests `skep forward`, which forwards a node's port to a task on the same or another node. Covers many connections at once, a client
-//! that half-closes its connection, and the error when nothing answers.
+//! Tests `skep forward`, which forwards a node's port to a task on the same or another node. Covers many
+//! connections at once, a client that half-closes its connection, and the error when nothing answers.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::Node;

@@ -1,6 +1,6 @@
-//! Tests `docker exec`, `attach`, `cp`, `logs`, `stop` and similar commands when the task runs on another node. The results must be
-//! the same as on the task's own node. Also tests the events and refusals of these commands, as well as `skep stats` and
-//! `skep volume`.
+//! Tests `docker exec`, `attach`, `cp`, `logs`, `stop` and similar commands when the task runs on another
+//! node. The results must be the same as on the task's own node. Also tests the events and refusals of these
+//! commands, as well as `skep stats` and `skep volume`.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -21,7 +21,8 @@ pub const TESTS: &[Test<Fixture>] = &[
     ("volumes_and_figures_of_all_nodes_are_shown", everywhere),
 ];
 
-/// Starts three tasks, one on each node. Also returns a manager that is neither the leader nor the node of `web.1`.
+/// Starts three tasks, one on each node. Also returns a manager that is neither the leader nor the node of
+/// `web.1`.
 fn begin(stage: &Fixture) -> Result<(Vec<TaskContainer>, &Node)> {
     // A test that failed leaves it behind.
     if stage

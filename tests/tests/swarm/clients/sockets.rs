@@ -1,4 +1,5 @@
-//! Tests `docker build`, `cp`, `run --interactive` and `exec -it` through Skep, and the use of the Docker socket inside a task.
+//! Tests `docker build`, `cp`, `run --interactive` and `exec -it` through Skep, and the use of the Docker
+//! socket inside a task.
 
 use std::io::Write;
 use std::process::Stdio;

@@ -1,5 +1,5 @@
-//! Tests Skep with third-party tools: Docker's SDK for Python, dockerode, bollard, Ansible and Prometheus. Each tool chooses its own
-//! API version. `cargo xtask setup` installs the tools.
+//! Tests Skep with third-party tools: Docker's SDK for Python, dockerode, bollard, Ansible and Prometheus.
+//! Each tool chooses its own API version. `cargo xtask setup` installs the tools.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};

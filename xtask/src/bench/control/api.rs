@@ -1,4 +1,5 @@
-//! Calls a node's Docker API directly, so that `bench control` does not measure the overhead of the docker CLI.
+//! Calls a node's Docker API directly, so that `bench control` does not measure the overhead of the docker
+//! CLI.
 
 use std::time::Duration;
 

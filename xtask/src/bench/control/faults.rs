@@ -1,5 +1,5 @@
-//! Measures recovery after a node is killed, a link is cut, or the leader restarts. Records how soon tasks run elsewhere, how soon
-//! writes work again, and how many writes are refused.
+//! Measures recovery after a node is killed, a link is cut, or the leader restarts. Records how soon tasks
+//! run elsewhere, how soon writes work again, and how many writes are refused.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,8 @@ use super::test_swarm::{TIMEOUT, TestSwarm, until};
 /// The interval between two writes.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Performs a write that starts no tasks, by creating a service with 0 replicas. Fails if the write is not accepted.
+/// Performs a write that starts no tasks, by creating a service with 0 replicas. Fails if the write is not
+/// accepted.
 pub fn write(node: &Node, name: &str) -> Result<()> {
     let spec = json!({
         "Name": name,
@@ -86,7 +87,8 @@ pub fn follower_to_tasks(side: &TestSwarm) -> Result<f64> {
     killed_to_running(side, TestSwarm::follower)
 }
 
-/// Cuts a follower's link for a minute. Returns the seconds from restoring the link until the node is Ready again.
+/// Cuts a follower's link for a minute. Returns the seconds from restoring the link until the node is Ready
+/// again.
 pub fn cut_to_ready(side: &TestSwarm) -> Result<f64> {
     side.ensure_healthy()?;
     let cut = side.follower()?;
@@ -104,7 +106,8 @@ pub fn cut_to_ready(side: &TestSwarm) -> Result<f64> {
     Ok(took.as_secs_f64())
 }
 
-/// Cuts a follower's link for a minute. Returns the number of writes that another manager rejects after the link is restored.
+/// Cuts a follower's link for a minute. Returns the number of writes that another manager rejects after the
+/// link is restored.
 pub fn cut_refusals(side: &TestSwarm) -> Result<f64> {
     side.ensure_healthy()?;
     let cut = side.follower()?;
@@ -118,7 +121,8 @@ pub fn cut_refusals(side: &TestSwarm) -> Result<f64> {
     Ok(f64::from(refused))
 }
 
-/// Restarts the leader's control plane gracefully. Returns the number of writes that another manager rejects meanwhile.
+/// Restarts the leader's control plane gracefully. Returns the number of writes that another manager rejects
+/// meanwhile.
 pub fn leader_restart_refusals(side: &TestSwarm) -> Result<f64> {
     side.ensure_healthy()?;
     let leader = side.leader()?;

@@ -31,7 +31,8 @@ pub struct Metric {
     pub goal: Goal,
     /// The max number of rounds. Some measurements take minutes.
     pub rounds: usize,
-    /// Whether the measurement is slow at any size, because it waits for a node's timeout or builds additional swarms.
+    /// Whether the measurement is slow at any size, because it waits for a node's timeout or builds
+    /// additional swarms.
     pub is_slow: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Measures how long it takes to create, scale, update, remove and list services, with few tasks and with very many. Also measures how
-//! soon a killed container is replaced, and the cost of many waiting commands.
+//! Measures how long it takes to create, scale, update, remove and list services, with few tasks and with
+//! very many. Also measures how soon a killed container is replaced, and the cost of many waiting commands.
 
 use std::time::{Duration, Instant};
 
@@ -142,7 +142,8 @@ pub fn create_many(side: &TestSwarm) -> Result<f64> {
     Ok(seconds(took))
 }
 
-/// Creates more tasks than the machine can start in a reasonable time, and measures how long the first of them take to start.
+/// Creates more tasks than the machine can start in a reasonable time, and measures how long the first of
+/// them take to start.
 pub fn create_thousand(side: &TestSwarm) -> Result<f64> {
     let side = side.new_temporary()?;
     let begin = Instant::now();
@@ -187,7 +188,8 @@ pub fn list_follower(side: &TestSwarm) -> Result<f64> {
     list(side, TestSwarm::follower)
 }
 
-/// The share of a core that the leader's control plane uses while fifty commands wait for a service that cannot run.
+/// The share of a core that the leader's control plane uses while fifty commands wait for a service that
+/// cannot run.
 pub fn waiting_commands_cpu(side: &TestSwarm) -> Result<f64> {
     let leader = side.leader()?;
     let create = [
@@ -228,7 +230,8 @@ fn cpu_seconds(node: &Node) -> Result<f64> {
     usage::cpu_s(node.agent().or_else(|_| node.dockerd())?)
 }
 
-/// Returns the control plane's memory in MiB. For Docker, this is what Swarm mode adds to dockerd. For Skep, it is the whole agent process.
+/// Returns the control plane's memory in MiB. For Docker, this is what Swarm mode adds to dockerd. For Skep,
+/// it is the whole agent process.
 pub fn memory(side: &TestSwarm) -> Result<f64> {
     let [before, after] = side.memory;
     let is_skep = side.cluster.node(1).agent().is_ok();

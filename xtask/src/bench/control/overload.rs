@@ -1,5 +1,6 @@
-//! Measures the control plane while the machine is overloaded. The load is CPU work, disk writes or the start of containers. The
-//! results show how often the leader changed, how many commands failed, and how long the slowest writes took.
+//! Measures the control plane while the machine is overloaded. The load is CPU work, disk writes or the start
+//! of containers. The results show how often the leader changed, how many commands failed, and how long the
+//! slowest writes took.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -20,7 +21,8 @@ const COMMAND_INTERVAL: Duration = Duration::from_millis(500);
 /// After this many writes, a service is also updated through the docker CLI.
 const WRITES_PER_UPDATE: usize = 5;
 const UPDATED_SERVICE: &str = "updated";
-/// The timeout of the stress process. It exceeds the duration of the load, which ends when its guard is dropped.
+/// The timeout of the stress process. It exceeds the duration of the load, which ends when its guard is
+/// dropped.
 const STRESS_TIMEOUT_SECS: u64 = 1800;
 
 /// Takes one result of the last overload run. Starts a new run if that result was already taken.
@@ -99,7 +101,8 @@ fn run(side: &TestSwarm) -> Result<OverloadResults> {
     })
 }
 
-/// Sends commands to each manager in turn. Returns the duration of each successful write, and the number of failed commands.
+/// Sends commands to each manager in turn. Returns the duration of each successful write, and the number of
+/// failed commands.
 fn send_commands(side: &TestSwarm, period: Duration) -> Result<(Vec<f64>, u32)> {
     let begin = Instant::now();
     let mut times = Vec::new();

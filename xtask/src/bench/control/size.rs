@@ -10,9 +10,11 @@ pub struct Size {
     pub scaled: usize,
     /// The number of tasks in a large service.
     pub many: usize,
-    /// The number of tasks in the largest service. This is more than the machine can start in a reasonable time.
+    /// The number of tasks in the largest service. This is more than the machine can start in a reasonable
+    /// time.
     pub huge: usize,
-    /// The number of tasks of the largest service that are waited for. Docker Swarm starts this many before everything slows down.
+    /// The number of tasks of the largest service that are waited for. Docker Swarm starts this many before
+    /// everything slows down.
     pub huge_awaited: usize,
     /// The number of services in the list benchmark.
     pub listed: usize,

@@ -1,5 +1,5 @@
-//! Drives one of the two swarms that `bench control` compares, Docker Swarm or Skep. Creates, removes and counts tasks, and reads the
-//! memory use of the control plane.
+//! Drives one of the two swarms that `bench control` compares, Docker Swarm or Skep. Creates, removes and
+//! counts tasks, and reads the memory use of the control plane.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -14,7 +14,8 @@ use crate::bench::usage;
 
 /// How long any operation may take before it counts as stuck.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
-/// The poll interval is short compared with all measured times, but long enough that polling adds little load.
+/// The poll interval is short compared with all measured times, but long enough that polling adds little
+/// load.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The results of the last overload run that have not been reported yet.
@@ -45,7 +46,8 @@ impl TestSwarm {
         Self::form("bench", Some(binary), size)
     }
 
-    /// Starts a temporary swarm of the same kind, for services that would take long to remove. They all end at once with the swarm.
+    /// Starts a temporary swarm of the same kind, for services that would take long to remove. They all end
+    /// at once with the swarm.
     pub fn new_temporary(&self) -> Result<Self> {
         Self::form("crowd", self.binary.clone(), self.size)
     }
@@ -97,7 +99,8 @@ impl TestSwarm {
         living.find(|node| node.number() != leader).context("no follower")
     }
 
-    /// Creates a detached service without a restart delay. Retries on errors, because Docker's Swarm mode may lose its leader a second time after a fault.
+    /// Creates a detached service without a restart delay. Retries on errors, because Docker's Swarm mode may
+    /// lose its leader a second time after a fault.
     pub fn create(&self, name: &str, replicas: usize) -> Result<()> {
         let replicas = replicas.to_string();
         let arguments = [
@@ -119,7 +122,8 @@ impl TestSwarm {
         .map(drop)
     }
 
-    /// Returns the node number and id of each running container of the service, according to the Engines of the live nodes.
+    /// Returns the node number and id of each running container of the service, according to the Engines of
+    /// the live nodes.
     pub fn running(&self, service: &str) -> Result<Vec<(usize, String)>> {
         let label = api::filter("label", &format!("com.docker.swarm.service.name={service}"));
         let mut found = Vec::new();
@@ -144,14 +148,16 @@ impl TestSwarm {
         Ok(tasks.as_array().into_iter().flatten().filter(runs).count())
     }
 
-    /// Waits until exactly `replicas` containers run and the managers know it. Returns the time since `begin`.
+    /// Waits until exactly `replicas` containers run and the managers know it. Returns the time since
+    /// `begin`.
     pub fn wait_converged(&self, service: &str, replicas: usize, begin: Instant) -> Result<Duration> {
         until(&format!("{service} at {replicas}"), begin, || {
             Ok(self.running_task_count(service)? == replicas && self.running(service)?.len() == replicas)
         })
     }
 
-    /// Removes the service, and waits until its last container has stopped. Returns the time since the request.
+    /// Removes the service, and waits until its last container has stopped. Returns the time since the
+    /// request.
     pub fn remove(&self, service: &str) -> Result<Duration> {
         let begin = Instant::now();
         self.any_node()?.docker_ok(&["service", "rm", service])?;
@@ -207,7 +213,8 @@ pub fn until_within(
     }
 }
 
-/// Returns the PSS of the control plane's process in KiB. That process is the agent, or dockerd if there is no agent.
+/// Returns the PSS of the control plane's process in KiB. That process is the agent, or dockerd if there is
+/// no agent.
 fn memory(node: &Node) -> Result<f64> {
     usage::memory_kib(node.agent().or_else(|_| node.dockerd())?, "Pss")
 }

@@ -1,4 +1,5 @@
-//! The test data of `cargo xtask bench data`. It resembles a database: files of up to 1 GB with random contents.
+//! The test data of `cargo xtask bench data`. It resembles a database: files of up to 1 GB with random
+//! contents.
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};

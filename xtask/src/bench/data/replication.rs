@@ -1,4 +1,6 @@
-//! The replication part of `cargo xtask bench data`. It measures the CPU cost while the data is idle and the bytes sent for 1 % of changed pages. While the task writes, it also measures the freeze time and the replication lag.
+//! The replication part of `cargo xtask bench data`. It measures the CPU cost while the data is idle and the
+//! bytes sent for 1 % of changed pages. While the task writes, it also measures the freeze time and the
+//! replication lag.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -18,7 +20,8 @@ const ROUNDS: usize = 3;
 #[derive(Serialize)]
 pub struct ReplicationResults {
     pub first_copy: f64,
-    /// CPU use of the source's agent while the data is idle, as a fraction of a core. `without_copy` is the same without replication.
+    /// CPU use of the source's agent while the data is idle, as a fraction of a core. `without_copy` is the
+    /// same without replication.
     pub idle: f64,
     pub without_copy: f64,
     pub sent_bytes: u64,

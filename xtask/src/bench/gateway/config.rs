@@ -1,6 +1,7 @@
-//! Generates the configuration of the tasks, the gateway and the other proxies. Every proxy serves the same hosts, with two tasks per
-//! host and persistent connections to the tasks. All proxies use the same forwarding headers and certificate, and write no access log.
-//! Each proxy runs either two threads or one thread per CPU.
+//! Generates the configuration of the tasks, the gateway and the other proxies. Every proxy serves the same
+//! hosts, with two tasks per host and persistent connections to the tasks. All proxies use the same
+//! forwarding headers and certificate, and write no access log. Each proxy runs either two threads or one
+//! thread per CPU.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -24,7 +25,8 @@ pub struct ProxyConfig<'a> {
 }
 
 impl ProxyConfig<'_> {
-    /// Yields each host's index, name and limit of idle connections. nginx preallocates memory for these connections, so a high limit for 5,000 idle hosts would be unrealistic.
+    /// Yields each host's index, name and limit of idle connections. nginx preallocates memory for these
+    /// connections, so a high limit for 5,000 idle hosts would be unrealistic.
     fn sites(&self) -> impl Iterator<Item = (usize, &String, usize)> {
         let last = self.hosts.len() - 1;
         let hosts = self.hosts.iter().enumerate();
@@ -38,7 +40,8 @@ impl ProxyConfig<'_> {
     }
 }
 
-/// Returns the configuration that a node's agent would send to the gateway. `client` is trusted as a front proxy, because it exceeds the limits for a single address.
+/// Returns the configuration that a node's agent would send to the gateway. `client` is trusted as a front
+/// proxy, because it exceeds the limits for a single address.
 pub fn feed(config: &ProxyConfig<'_>, pem: &str, client: Ipv4Addr) -> Value {
     let services = config.sites().map(|(number, host, _)| {
         let rule = format!("Host(`{host}`)");
@@ -149,7 +152,8 @@ pub fn nginx(config: &ProxyConfig<'_>) -> String {
     text + "}\n"
 }
 
-/// Returns the nginx configuration of a backend task. It serves a 100-byte response at `/`, and the file `large` at `/large`.
+/// Returns the nginx configuration of a backend task. It serves a 100-byte response at `/`, and the file
+/// `large` at `/large`.
 pub fn task(name: &str, dir: &Path) -> String {
     format!(
         "{}
@@ -231,8 +235,8 @@ pub fn caddy(config: &ProxyConfig<'_>) -> Value {
     })
 }
 
-/// Traefik's settings, and the routes that it reads from `traefik-routes.yml`. JSON is valid YAML. Traefik sets the forwarding headers
-/// by itself.
+/// Traefik's settings, and the routes that it reads from `traefik-routes.yml`. JSON is valid YAML. Traefik
+/// sets the forwarding headers by itself.
 pub fn traefik(config: &ProxyConfig<'_>) -> (Value, Value) {
     let dir = config.dir.display();
     let settings = json!({

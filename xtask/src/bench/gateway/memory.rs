@@ -1,4 +1,5 @@
-//! Measures the memory of each proxy in three cases: before the first request, with many idle connections, and with 5,000 routes.
+//! Measures the memory of each proxy in three cases: before the first request, with many idle connections,
+//! and with 5,000 routes.
 
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use super::testbed::Testbed;
 const MAX_CONNECTIONS: u64 = 9000;
 /// The client opens this many connections at a time.
 const BATCH_SIZE: u64 = 50;
-/// The gateway derives its client capacity from the open file limit. It closes idle connections early once half of that capacity is used, and requests in flight count too.
+/// The gateway derives its client capacity from the open file limit. It closes idle connections early once
+/// half of that capacity is used, and requests in flight count too.
 const FILES_PER_CONNECTION: u64 = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -59,7 +61,8 @@ pub fn measure(testbed: &Testbed, count: u64) -> Result<Vec<Row>> {
 
 impl IdleClients {
     fn start(testbed: &Testbed, url: &str, count: u64) -> Result<Self> {
-        // Each client sends its second request after 1,000 seconds. Clients connect in batches, or some would have to retry.
+        // Each client sends its second request after 1,000 seconds. Clients connect in batches, or some would
+        // have to retry.
         let client = [
             "h2load",
             "--h1",

@@ -1,4 +1,5 @@
-//! Stands in for a node's agent, and sends the routes to the gateway. The messages are in `ingress/gateway/src/feed.rs`.
+//! Stands in for a node's agent, and sends the routes to the gateway. The messages are in
+//! `ingress/gateway/src/feed.rs`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};

@@ -27,7 +27,8 @@ fn process_tree(root: i32) -> Result<Vec<i32>> {
     Ok(all)
 }
 
-/// Returns the total CPU time of a process tree. The kernel counts it in nanoseconds, and includes threads that have exited.
+/// Returns the total CPU time of a process tree. The kernel counts it in nanoseconds, and includes threads
+/// that have exited.
 pub fn cpu_time(root: i32) -> Result<Duration> {
     let times = process_tree(root)?.into_iter().map(|process| {
         let clock = clock_getcpuclockid(Pid::from_raw(process))?;
@@ -37,7 +38,8 @@ pub fn cpu_time(root: i32) -> Result<Duration> {
     Ok(times.context("CPU time of a proxy")?.into_iter().sum())
 }
 
-/// Returns the resident memory of a process tree in MiB. Shared pages (mostly the executable) count once, even if other processes map them too.
+/// Returns the resident memory of a process tree in MiB. Shared pages (mostly the executable) count once,
+/// even if other processes map them too.
 pub fn memory(root: i32) -> Result<f64> {
     let mut private = 0.0;
     let mut shared = 0.0_f64;
@@ -66,7 +68,8 @@ mod tests {
 
     #[test]
     fn what_a_process_works_and_what_its_children_work_is_counted() {
-        // An idle shell with a busy child. The test's own process is no use here, because the children of other tests come and go.
+        // An idle shell with a busy child. The test's own process is no use here, because the children of
+        // other tests come and go.
         let script = "sh -c 'for n in $(seq 20000); do :; done; echo $$; read line'; true";
         let mut shell = Command::new("sh")
             .args(["-c", script])

@@ -1,5 +1,5 @@
-//! Starts the gateway, the other proxies, a client and two tasks in network namespaces on one switch. Then sends requests to the
-//! proxies. Each proxy runs twice, once with ten routes and once with 5,000.
+//! Starts the gateway, the other proxies, a client and two tasks in network namespaces on one switch. Then
+//! sends requests to the proxies. Each proxy runs twice, once with ten routes and once with 5,000.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -34,7 +34,8 @@ const TASK_NODES: [usize; 2] = [3, 4];
 const LARGE_FILE_SIZE: usize = 1_000_000;
 /// A command prefix that raises the open file limit to the hard limit.
 const RAISE_FILE_LIMIT: [&str; 4] = ["sh", "-c", "ulimit -n $(ulimit -Hn) && exec \"$@\"", "sh"];
-/// The host's OpenSSL configuration may select key exchanges that take ten times as long as those of browsers.
+/// The host's OpenSSL configuration may select key exchanges that take ten times as long as those of
+/// browsers.
 const ENVIRONMENT: [(&str, &str); 1] = [("OPENSSL_CONF", "/dev/null")];
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of clients at half load. Each has its own connection.
@@ -161,7 +162,8 @@ impl Testbed {
         command::run(&mut self.client_command(args), TIMEOUT)?.ok()
     }
 
-    /// Measures the proxies in turn. A smoke run measures all at once, because wrk cannot run for less than a second.
+    /// Measures the proxies in turn. A smoke run measures all at once, because wrk cannot run for less than a
+    /// second.
     pub fn for_each_proxy<T: Send>(&self, measure: impl Fn(usize) -> Result<T> + Sync) -> Result<Vec<T>> {
         let proxies = 0..self.proxy_names.len();
         if !self.smoke {

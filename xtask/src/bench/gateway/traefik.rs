@@ -1,4 +1,5 @@
-//! Finds Traefik for the benchmark. Debian has no package of it, so `setup` does not install it, and the benchmark also runs without it.
+//! Finds Traefik for the benchmark. Debian has no package of it, so `setup` does not install it, and the
+//! benchmark also runs without it.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 
 use crate::step;
 
-/// Returns `traefik` from `PATH`. Otherwise, if `may_install`, lets micromamba install the build of conda-forge into `target/traefik`, once.
+/// Returns `traefik` from `PATH`. Otherwise, if `may_install`, lets micromamba install the build of
+/// conda-forge into `target/traefik`, once.
 ///
 /// # Errors
 /// Neither program is in `PATH`, or micromamba fails.

@@ -15,7 +15,8 @@ pub struct Workload {
     /// Targets the proxies that have 5,000 routes instead of ten.
     pub many_routes: bool,
     pub path: &'static str,
-    /// The client and its options. If the last option is `-d` or `-D`, the duration in seconds is appended. The client is restarted until the time is up.
+    /// The client and its options. If the last option is `-d` or `-D`, the duration in seconds is appended.
+    /// The client is restarted until the time is up.
     pub client: &'static [&'static str],
 }
 
@@ -127,7 +128,8 @@ pub fn parse_response_count(output: &str) -> Result<u64> {
     number(line).with_context(|| line.to_string())
 }
 
-/// Parses each request's duration in microseconds from h2load's log. Its tab-separated columns are start, status and duration.
+/// Parses each request's duration in microseconds from h2load's log. Its tab-separated columns are start,
+/// status and duration.
 pub fn parse_durations(log: &str) -> Vec<f64> {
     let last = log.lines().filter_map(|line| line.split('\t').nth(2));
     last.filter_map(|duration| duration.parse().ok()).collect()

@@ -1,5 +1,5 @@
-//! Reads two times from the agents' logs: when the nodes detected a dead node, and when another node took over the dead node's
-//! address. Also finds live nodes that were wrongly marked as dead.
+//! Reads two times from the agents' logs: when the nodes detected a dead node, and when another node took
+//! over the dead node's address. Also finds live nodes that were wrongly marked as dead.
 
 use std::fs;
 
@@ -63,7 +63,8 @@ fn parse_active_nodes(log: &str) -> Vec<(u128, u32)> {
     lines.filter_map(parse_line).collect()
 }
 
-/// Returns the time from `killed_ms` until the first live node learned of a new active node, or `None` if none has yet.
+/// Returns the time from `killed_ms` until the first live node learned of a new active node, or `None` if
+/// none has yet.
 pub fn takeover_ms(cluster: &Cluster, dead: u32, killed_ms: u128) -> Result<Option<f64>> {
     let mut first = None;
     for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
@@ -77,7 +78,8 @@ pub fn takeover_ms(cluster: &Cluster, dead: u32, killed_ms: u128) -> Result<Opti
     Ok(first.map(|ms| ms as f64))
 }
 
-/// Returns the time from `killed_ms` until all live nodes had marked the dead one, or `None` if one has not yet.
+/// Returns the time from `killed_ms` until all live nodes had marked the dead one, or `None` if one has not
+/// yet.
 pub fn detection_ms(cluster: &Cluster, dead: u32, killed_ms: u128) -> Result<Option<f64>> {
     let mut last = 0;
     for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
@@ -106,7 +108,8 @@ pub fn count_false_positives(cluster: &Cluster, dead: Option<u32>, begin_ms: u12
     Ok(count)
 }
 
-/// Returns whether no live node still marks a peer as dead. A node forgets its marks when it restarts, but they stay in its log.
+/// Returns whether no live node still marks a peer as dead. A node forgets its marks when it restarts, but
+/// they stay in its log.
 pub fn all_cleared(cluster: &Cluster, restarted_ms: &[u128]) -> Result<bool> {
     for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
         let mut marks = read_marks(node)?;

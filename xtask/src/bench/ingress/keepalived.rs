@@ -1,7 +1,9 @@
-//! Configures and starts keepalived on three nodes, for comparison in `bench ingress`, and kills the active node of each address.
+//! Configures and starts keepalived on three nodes, for comparison in `bench ingress`, and kills the active
+//! node of each address.
 //!
-//! There are two addresses, with advertisement intervals of 1 s and 100 ms. Both are usually on the same node, so one kill measures
-//! both. Under load, the address with the short interval sometimes moves even though no node died.
+//! There are two addresses, with advertisement intervals of 1 s and 100 ms. Both are usually on the same
+//! node, so one kill measures both. Under load, the address with the short interval sometimes moves even
+//! though no node died.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -27,7 +29,8 @@ pub const ADVERTS: [(&str, Ipv4Addr); 2] = [
     ("0.1", Ipv4Addr::new(192, 168, 50, 112)),
 ];
 const PORT: u16 = 8080;
-/// Node priorities count down from this. A high priority detects a failure sooner: the skew time is (256 - priority) / 256 of the advertisement interval (RFC 5798).
+/// Node priorities count down from this. A high priority detects a failure sooner: the skew time is (256 -
+/// priority) / 256 of the advertisement interval (RFC 5798).
 const MAX_PRIORITY: usize = 250;
 const NODES: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -139,7 +142,8 @@ impl Keepalived {
         })
     }
 
-    /// Waits until each address is on exactly one node and responds. Returns the index of that node for each address.
+    /// Waits until each address is on exactly one node and responds. Returns the index of that node for each
+    /// address.
     fn wait_until_healthy(&self) -> Result<[usize; ADVERTS.len()]> {
         let (active_nodes, _) = until("each address on one node", TIMEOUT, || {
             let mut active_nodes = [None; ADVERTS.len()];
@@ -169,7 +173,8 @@ impl Keepalived {
     /// Kills the active node of each address. If both addresses are on the same node, one kill measures both.
     pub fn kill_active_nodes(&mut self) -> Result<Vec<Kill>> {
         let mut kills = Vec::new();
-        // A smoke run skips the short interval. On a busy machine, that address may move while the sessions open.
+        // A smoke run skips the short interval. On a busy machine, that address may move while the sessions
+        // open.
         let addresses = if self.smoke { 1 } else { ADVERTS.len() };
         let mut left: Vec<usize> = (0..addresses).collect();
         while let Some(first) = left.first() {
@@ -219,7 +224,8 @@ impl Keepalived {
         let node = self.start_node(dead.number)?;
         self.nodes.insert(index, node);
         if !self.smoke {
-            // Wait well over one advertisement interval of 1 s, so that the restarted node learns which node is active.
+            // Wait well over one advertisement interval of 1 s, so that the restarted node learns which node
+            // is active.
             std::thread::sleep(Duration::from_secs(4));
         }
         self.wait_until_healthy()?;
@@ -228,7 +234,8 @@ impl Keepalived {
 }
 
 impl Node {
-    /// Kills the node as the test harness kills a Skep node: disconnects its switch port, then kills its init process and thereby all others.
+    /// Kills the node as the test harness kills a Skep node: disconnects its switch port, then kills its init
+    /// process and thereby all others.
     fn kill_now(&self, switch: &Namespaces) -> Result<u128> {
         let init = self.space.init();
         let killed_ms = unix_ms();

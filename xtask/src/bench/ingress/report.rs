@@ -1,4 +1,5 @@
-//! Writes the results of `bench ingress` as a table and as JSON. Also decides which gap in the responses was caused by killing the node.
+//! Writes the results of `bench ingress` as a table and as JSON. Also decides which gap in the responses was
+//! caused by killing the node.
 
 use serde_json::{Value, json};
 use skep_tests::Session;
@@ -8,7 +9,8 @@ use super::{keepalived, swarm};
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Summary, summarize};
 
-/// An address normally fails over within this time after a kill. If it takes longer, the gap still starts within this window.
+/// An address normally fails over within this time after a kill. If it takes longer, the gap still starts
+/// within this window.
 const FAILOVER_WINDOW_MS: u128 = 500;
 
 /// The reported results of one kill, for Skep or keepalived.

@@ -1,5 +1,5 @@
-//! Measures the failure detector while all CPU cores are busy. Counts the live nodes that are wrongly marked as dead, and times the
-//! detection of a dead node. `bench/stress.rs` starts stress-ng.
+//! Measures the failure detector while all CPU cores are busy. Counts the live nodes that are wrongly marked
+//! as dead, and times the detection of a dead node. `bench/stress.rs` starts stress-ng.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ const STRESS_TIMEOUT_S: u64 = 600;
 /// A busy process on each core.
 const ALL_CORES: &[&str] = &["--cpu", "0"];
 
-/// Runs stress-ng for `seconds` without a kill, then kills a node `kills` times under stress. Returns the results of both phases.
+/// Runs stress-ng for `seconds` without a kill, then kills a node `kills` times under stress. Returns the
+/// results of both phases.
 pub fn run(swarm: &Swarm, seconds: u64, kills: usize) -> Result<(Value, Vec<Row>)> {
     let quiet = step::timed("stress-ng on all cores, no kill", || without_kill(swarm, seconds))?;
     let mut rows = Vec::new();

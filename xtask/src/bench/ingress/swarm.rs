@@ -1,5 +1,5 @@
-//! Runs the Skep swarm for `bench ingress`, and decides which connections count as lost. Depending on the variant, the killed node is
-//! the leader, runs a task, or dies just after the service was scaled.
+//! Runs the Skep swarm for `bench ingress`, and decides which connections count as lost. Depending on the
+//! variant, the killed node is the leader, runs a task, or dies just after the service was scaled.
 
 use std::cell::RefCell;
 use std::net::Ipv4Addr;
@@ -20,7 +20,8 @@ pub const FLOATING_IP: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 100);
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Divides evenly between two nodes, so scaling up and down again removes the newest task.
 const REPLICAS: usize = 4;
-/// The port of the service with a task on every node. The service without a task on node N uses this port + N.
+/// The port of the service with a task on every node. The service without a task on node N uses this port +
+/// N.
 const BASE_PORT: u16 = 8080;
 const TRAFFIC_DURATION: Duration = Duration::from_secs(5);
 /// Longer, because the service is scaled while the sessions run.
@@ -187,7 +188,8 @@ impl Swarm {
         Ok(())
     }
 
-    /// Waits for three Ready nodes, a leader, an active node and all tasks, and until no node is marked as dead.
+    /// Waits for three Ready nodes, a leader, an active node and all tasks, and until no node is marked as
+    /// dead.
     pub fn wait_until_healthy(&self) -> Result<()> {
         let node = self.any_live_node()?;
         swarm::wait_for_nodes(node, self.cluster.nodes.len(), TIMEOUT)?;
@@ -237,7 +239,8 @@ impl Swarm {
             self.choose_victim(variant).map(Some)
         })?;
         let other = self.other_node(victim)?;
-        // Move it even if the victim is already active. Otherwise the address fails back to a preferred node that was killed earlier.
+        // Move it even if the victim is already active. Otherwise the address fails back to a preferred node
+        // that was killed earlier.
         self.skep(
             other,
             &["ingress", "move", &FLOATING_IP.to_string(), victim.name()],
@@ -249,7 +252,8 @@ impl Swarm {
         Ok(victim)
     }
 
-    /// Earlier kills may have left all tasks on one node. Scaling down would then remove one of the old tasks.
+    /// Earlier kills may have left all tasks on one node. Scaling down would then remove one of the old
+    /// tasks.
     fn rebalance(&self, node: &Node, name: &str) -> Result<()> {
         for replicas in [0, self.replicas] {
             self.scale(node, name, replicas)?;

@@ -1,4 +1,6 @@
-//! Sends traffic from the external client to a floating IP while its active node is killed, and records the results. The traffic consists of queries, long sessions and new connections. Skep and keepalived get the same traffic.
+//! Sends traffic from the external client to a floating IP while its active node is killed, and records the
+//! results. The traffic consists of queries, long sessions and new connections. Skep and keepalived get the
+//! same traffic.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Builds the baselines for `bench net`, without Docker. One is a direct link. The other is a kernel bridge with VXLAN, set up as
-//! libnetwork does it.
+//! Builds the baselines for `bench net`, without Docker. One is a direct link. The other is a kernel bridge
+//! with VXLAN, set up as libnetwork does it.
 
 use anyhow::Result;
 use skep_tests::namespaces::Namespaces;
@@ -12,7 +12,8 @@ const BRIDGE_PREFIX: &str = "10.93.0";
 /// The MTU of a container's interface, which leaves 50 bytes for VXLAN.
 const MTU: u32 = 1450;
 
-/// Two nodes on a switch. The first has two containers, which are also connected by a veth pair. The second has one container.
+/// Two nodes on a switch. The first has two containers, which are also connected by a veth pair. The second
+/// has one container.
 pub struct Baseline {
     testbox: Testbox,
     switch: Namespaces,
@@ -105,7 +106,8 @@ fn connect(one: &Namespaces, other: &Namespaces) -> Result<()> {
     Ok(())
 }
 
-/// Sets up a network's namespace on a node, with a bridge and a VXLAN device. The VXLAN socket stays in the node's namespace.
+/// Sets up a network's namespace on a node, with a bridge and a VXLAN device. The VXLAN socket stays in the
+/// node's namespace.
 fn create_bridge(node: &Namespaces, inside: &Namespaces, peer: usize) -> Result<()> {
     let peer = node_address(peer);
     let pid = inside.init().pid;

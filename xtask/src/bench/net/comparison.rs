@@ -1,5 +1,5 @@
-//! Lists the comparisons of `bench net` and their goals. Skep is compared with Swarm's overlay network, the kernel's bridge,
-//! wireguard-go and docker-proxy. See `workload.rs` for the kinds of traffic.
+//! Lists the comparisons of `bench net` and their goals. Skep is compared with Swarm's overlay network, the
+//! kernel's bridge, wireguard-go and docker-proxy. See `workload.rs` for the kinds of traffic.
 
 use std::cell::OnceCell;
 use std::path::PathBuf;
@@ -13,7 +13,8 @@ use super::workload::{CONNECTS, DATAGRAMS, DNS_QUERIES, REQUESTS, STREAM, STREAM
 use crate::bench::goal::Bound;
 use crate::step;
 
-/// All setups under test, which run side by side on the machine. The baselines are created when a comparison first needs them.
+/// All setups under test, which run side by side on the machine. The baselines are created when a comparison
+/// first needs them.
 pub struct Testbed {
     testbox: Testbox,
     baseline: OnceCell<Baseline>,

@@ -1,5 +1,6 @@
-//! Shows how much longer the eBPF programs need for each packet while somebody reads `skep flows`. On a busy machine, this figure is
-//! more reliable than throughput. See `ebpf/programs/tests/ebpf/figures.rs` for the measurement itself.
+//! Shows how much longer the eBPF programs need for each packet while somebody reads `skep flows`. On a busy
+//! machine, this figure is more reliable than throughput. See `ebpf/programs/tests/ebpf/figures.rs` for the
+//! measurement itself.
 
 use anyhow::Result;
 use serde::Deserialize;
@@ -12,7 +13,8 @@ use crate::bench::statistics::{Median, median};
 
 /// The name that `--only` matches.
 pub const NAME: &str = "watched, programs";
-/// In ns. This is 2 % of 1 us, the minimum time that the kernel needs for a packet from one container to another.
+/// In ns. This is 2 % of 1 us, the minimum time that the kernel needs for a packet from one container to
+/// another.
 const MAX_OVERHEAD: Bound = Bound::AtMost(20.0);
 
 /// A pair of consecutive measurements, without and with a reader.
@@ -27,7 +29,8 @@ pub fn run(smoke: bool) -> Result<Vec<Cost>> {
     measure("figures::what_watching_costs", smoke)
 }
 
-/// Returns each packet kind in order of appearance, with its time without a reader and the time that a reader adds.
+/// Returns each packet kind in order of appearance, with its time without a reader and the time that a reader
+/// adds.
 fn rows(costs: &[Cost]) -> Vec<(&str, Option<Median>, Option<Median>)> {
     let mut names: Vec<&str> = costs.iter().map(|cost| cost.packets.as_str()).collect();
     names.dedup();

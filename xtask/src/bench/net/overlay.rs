@@ -1,4 +1,5 @@
-//! Builds a two-node Docker swarm and a two-node Skep swarm for `bench net`, with the services, networks and ports to measure.
+//! Builds a two-node Docker swarm and a two-node Skep swarm for `bench net`, with the services, networks and
+//! ports to measure.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -38,7 +39,8 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Starts dockerd's own Swarm mode, and publishes a port with `docker run`. Uses no VIPs, because the kernel may lack IPVS.
+    /// Starts dockerd's own Swarm mode, and publishes a port with `docker run`. Uses no VIPs, because the
+    /// kernel may lack IPVS.
     pub fn swarm(testbox: &Testbox) -> Result<Self> {
         let overlay = Self::form(
             Cluster::builder("peer").nodes(2).without_agent().build()?,
@@ -62,7 +64,8 @@ impl Overlay {
         overlay.network(UNENCRYPTED, &[])?;
         overlay.network(ENCRYPTED, &["--opt", "encrypted"])?;
         let networks = ["--network", UNENCRYPTED.name, "--network", ENCRYPTED.name];
-        // Each path gets its own server. The kernel delays a client that reuses a source port with other TCP timestamps, as it would over another path.
+        // Each path gets its own server. The kernel delays a client that reuses a source port with other TCP
+        // timestamps, as it would over another path.
         for (name, node) in [
             ("client", 1),
             ("near", 1),
@@ -183,7 +186,8 @@ impl Overlay {
         self.published(1, FORWARDED_PORT)
     }
 
-    /// Like [`Self::published_local`], but over IPv6. Docker has no firewall rule for that, so it uses docker-proxy.
+    /// Like [`Self::published_local`], but over IPv6. Docker has no firewall rule for that, so it uses
+    /// docker-proxy.
     pub fn published_docker_proxy(&self) -> Result<NetworkPath> {
         let add = |number| format!("ip address replace {PREFIX_V6}{number}/64 dev eth0 nodad");
         self.cluster.node(2).exec(&["sh", "-c", &add(2)])?.ok()?;
@@ -218,7 +222,8 @@ impl Overlay {
         self.path_to(format!("{}:53", self.resolver()?))
     }
 
-    /// The path to an echo server on the client's node, which has the same scheduling priority as the DNS server.
+    /// The path to an echo server on the client's node, which has the same scheduling priority as the DNS
+    /// server.
     pub fn echo(&self) -> Result<NetworkPath> {
         let address = self.cluster.node(1).address().to_string();
         let node = self.cluster.node(1).space()?;

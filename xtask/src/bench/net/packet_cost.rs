@@ -43,7 +43,8 @@ pub fn run(smoke: bool) -> Result<Vec<Cost>> {
     measure("figures::what_a_packet_costs", smoke)
 }
 
-/// Runs an eBPF test that measures with BPF_PROG_TEST_RUN, because only those tests can fill the tables by hand. The test prints one JSON object per measurement.
+/// Runs an eBPF test that measures with BPF_PROG_TEST_RUN, because only those tests can fill the tables by
+/// hand. The test prints one JSON object per measurement.
 pub fn measure<T: DeserializeOwned>(test: &str, smoke: bool) -> Result<Vec<T>> {
     let mut command = step::cargo(&[
         "test",

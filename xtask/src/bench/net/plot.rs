@@ -1,4 +1,5 @@
-//! Plots the ratios that `bench net` measured as an SVG image. Each ratio is a dot with its confidence interval, on a log2 axis.
+//! Plots the ratios that `bench net` measured as an SVG image. Each ratio is a dot with its confidence
+//! interval, on a log2 axis.
 
 use crate::bench::statistics::Median;
 

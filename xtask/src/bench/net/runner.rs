@@ -1,4 +1,5 @@
-//! Starts the servers for `bench net`, and runs one measurement from a client to a server. Also sets the scheduling priority of both.
+//! Starts the servers for `bench net`, and runs one measurement from a client to a server. Also sets the
+//! scheduling priority of both.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
@@ -23,7 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A command prefix that sets the scheduling policy and priority.
 pub type Priority = [&'static str; 3];
-/// Real-time priority, so that other load such as a build does not distort the results. The policy is round-robin, or one of many streams would starve.
+/// Real-time priority, so that other load such as a build does not distort the results. The policy is
+/// round-robin, or one of many streams would starve.
 const REALTIME_PRIORITY: Priority = ["chrt", "--rr", "10"];
 pub const NORMAL_PRIORITY: Priority = ["chrt", "--other", "0"];
 
@@ -44,7 +46,8 @@ impl Testbox {
     }
 }
 
-/// Starts a server in `space`, or in the network namespace at the path `netns` inside it. The server is pinned to another CPU than the client, if there is one. It exits with the space.
+/// Starts a server in `space`, or in the network namespace at the path `netns` inside it. The server is
+/// pinned to another CPU than the client, if there is one. It exits with the space.
 pub fn serve(space: &Namespaces, netns: Option<&str>, testbox: &Testbox, listen: &str) -> Result<()> {
     let mut command = space.command(testbox.priority[0]);
     command.args(&testbox.priority[1..]);
@@ -69,7 +72,8 @@ pub fn serve(space: &Namespaces, netns: Option<&str>, testbox: &Testbox, listen:
     Ok(())
 }
 
-/// The path from a network namespace to an address. The client enters only a container's network namespace, so the container's resource limits do not apply.
+/// The path from a network namespace to an address. The client enters only a container's network namespace,
+/// so the container's resource limits do not apply.
 #[derive(Clone)]
 pub struct NetworkPath {
     pub netns: String,
@@ -91,7 +95,8 @@ impl NetworkPath {
         command::run(&mut nsenter, TIMEOUT)?.ok()
     }
 
-    /// Waits until the server responds. Routes, tunnels and names may appear later than the server's container.
+    /// Waits until the server responds. Routes, tunnels and names may appear later than the server's
+    /// container.
     pub fn wait_until_ready(&self, workload: &Workload) -> Result<()> {
         until(&format!("a response from {}", self.destination), TIMEOUT, || {
             let sample = self.run(workload, Duration::from_millis(5))?;

@@ -1,5 +1,5 @@
-//! Measurements that apply only to Skep, and their goals. One is the time until a virtual IP without tasks refuses a client. The other
-//! is the memory of a node's eBPF maps.
+//! Measurements that apply only to Skep, and their goals. One is the time until a virtual IP without tasks
+//! refuses a client. The other is the memory of a node's eBPF maps.
 
 use std::collections::BTreeMap;
 use std::fs;

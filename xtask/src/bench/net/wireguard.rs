@@ -1,5 +1,5 @@
-//! Compares two user-space WireGuard implementations, `skep tunnel` and wireguard-go. Both run between the same two network
-//! namespaces, without an overlay network.
+//! Compares two user-space WireGuard implementations, `skep tunnel` and wireguard-go. Both run between the
+//! same two network namespaces, without an overlay network.
 
 use anyhow::{Context, Result};
 use skep_tests::network::node_address;
@@ -44,7 +44,8 @@ pub fn wireguard_go_path(cluster: &Cluster, testbox: &Testbox) -> Result<Network
     path_to(cluster, testbox, &format!("{GO_PREFIX}.2"))
 }
 
-/// Creates the device in the agent's tunnel namespace, and returns its public key. As with the agent's devices, its socket stays in the node's namespace.
+/// Creates the device in the agent's tunnel namespace, and returns its public key. As with the agent's
+/// devices, its socket stays in the node's namespace.
 fn start(node: &Node) -> Result<String> {
     node.exec(&["wireguard-go", GO_DEVICE])?.ok()?;
     // The daemon exits if its device moves while it starts. It responds to `wg show` only after its start.

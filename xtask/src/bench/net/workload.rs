@@ -1,5 +1,5 @@
-//! Defines the kinds of traffic that `bench net` sends, and the results shown for each kind. The kinds are streams, requests, new
-//! connections, datagrams and DNS queries. See `comparison.rs` for the goals.
+//! Defines the kinds of traffic that `bench net` sends, and the results shown for each kind. The kinds are
+//! streams, requests, new connections, datagrams and DNS queries. See `comparison.rs` for the goals.
 
 use serde::Deserialize;
 

@@ -10,7 +10,8 @@ use crate::release::test_key::{SIGNATURE_TIME, TestKey};
 
 const PACKAGE: &str = "skep_1.2.3_amd64.deb";
 
-/// A signing key, a small package, and the configuration of an apt that knows only the repository in `served`.
+/// A signing key, a small package, and the configuration of an apt that knows only the repository in
+/// `served`.
 struct Lab {
     folder: TempDir,
     key: TestKey,
@@ -60,7 +61,8 @@ impl Lab {
         tool::run(apt.args(arguments))
     }
 
-    /// Changes the first byte of `word` in a served file, expects apt to fail, and restores the file. Returns apt's error.
+    /// Changes the first byte of `word` in a served file, expects apt to fail, and restores the file. Returns
+    /// apt's error.
     fn refusal(&self, file: &str, word: &str, arguments: &[&str]) -> Result<String> {
         let path = self.path("served/apt").join(file);
         let original = fs::read(&path)?;

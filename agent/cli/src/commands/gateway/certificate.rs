@@ -1,6 +1,6 @@
-//! `skep gateway certificate`: lists certificates (`ls`), manages the user's own certificates (`set`, `rm`), and imports Traefik's
-//! `acme.json` (`import`). Certificates are stored as secrets with the labels in `ingress/acme/src/core/inventory.rs`.
-//! `ingress/acme/src/core/plan.rs` decides when to order a certificate.
+//! `skep gateway certificate`: lists certificates (`ls`), manages the user's own certificates (`set`, `rm`),
+//! and imports Traefik's `acme.json` (`import`). Certificates are stored as secrets with the labels in
+//! `ingress/acme/src/core/inventory.rs`. `ingress/acme/src/core/plan.rs` decides when to order a certificate.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,8 @@ use crate::commands::tables::table;
 
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {
-    /// Use your own certificate, replacing any older one with this name. No certificate is ordered for the hosts that it covers
+    /// Use your own certificate, replacing any older one with this name. No certificate is ordered for the
+    /// hosts that it covers
     Set {
         /// Any name, e.g. shop
         name: String,
@@ -95,7 +96,8 @@ fn has_expired(certificate: &Certificate) -> bool {
     certificate.not_after <= Timestamp::now().as_second()
 }
 
-/// Stores the certificate, and then removes those that it replaces. Gateways see the changes in this order, so they always have a certificate.
+/// Stores the certificate, and then removes those that it replaces. Gateways see the changes in this order,
+/// so they always have a certificate.
 async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
     let before = find_secrets(name, &[CERTIFICATE_LABEL]).await?;
     let secret = object_name("gateway", name, pem.as_bytes());

@@ -1,4 +1,5 @@
-//! Runs the checks of `skep gateway on` before anything changes, and previews the routes that the new settings would produce.
+//! Runs the checks of `skep gateway on` before anything changes, and previews the routes that the new
+//! settings would produce.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,8 @@ pub fn complete_settings(settings: &mut Labels, config: &GatewayConfig) -> anyho
     Ok(())
 }
 
-/// Swarms with several Traefik instances use a label to select the one that serves a service. Serving all of these services could expose a private one.
+/// Swarms with several Traefik instances use a label to select the one that serves a service. Serving all of
+/// these services could expose a private one.
 ///
 /// # Errors
 /// Services have different values of that label, and no constraint is set.

@@ -1,5 +1,5 @@
-//! `skep gateway ls` shows the services with routes, and mistakes in their labels. `skep gateway test` shows how a request would be
-//! handled. `skep gateway middleware` manages the middlewares that all services share.
+//! `skep gateway ls` shows the services with routes, and mistakes in their labels. `skep gateway test` shows
+//! how a request would be handled. `skep gateway middleware` manages the middlewares that all services share.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -73,7 +73,8 @@ impl GatewayConfig {
     }
 }
 
-/// Fetches the gateway's configuration. While the gateway is off, it has the settings that `skep gateway on` would use.
+/// Fetches the gateway's configuration. While the gateway is off, it has the settings that `skep gateway on`
+/// would use.
 pub async fn fetch_config() -> anyhow::Result<GatewayConfig> {
     let mut page: GatewayConfig = skep_client::get("/skep/gateway").await?;
     if !page.is_on && page.saved_spec.is_none() {

@@ -1,4 +1,5 @@
-//! `skep gateway stats`: shows what this node's gateway served in the last minute. `agent/network/src/gateway/core/stats.rs` does the counting.
+//! `skep gateway stats`: shows what this node's gateway served in the last minute.
+//! `agent/network/src/gateway/core/stats.rs` does the counting.
 
 use skep_client::output::Output;
 use skep_model::api::Fallible;

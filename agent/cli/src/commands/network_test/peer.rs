@@ -1,5 +1,6 @@
-//! The program that runs in each container of `skep test network`. It answers requests with the client's address. It also connects to every
-//! other test container and to targets outside its node, and prints the results. This file also sets the program's timeouts.
+//! The program that runs in each container of `skep test network`. It answers requests with the client's
+//! address. It also connects to every other test container and to targets outside its node, and prints the
+//! results. This file also sets the program's timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -135,7 +136,8 @@ async fn run_checks(peer: &PeerOptions, node: String) -> PeerReport {
     }
 }
 
-/// A connection to another node's address leaves this node like a connection to the internet: masqueraded, through the uplink.
+/// A connection to another node's address leaves this node like a connection to the internet: masqueraded,
+/// through the uplink.
 async fn egress(peer: &PeerOptions, node: &str) -> BTreeMap<String, String> {
     let mut entries = peer.entry.iter().filter_map(|entry| entry.rsplit_once('='));
     let other = entries

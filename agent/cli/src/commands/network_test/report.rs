@@ -1,4 +1,5 @@
-//! Formats the results of `skep test network`. Each node gets a row, and failures are listed with their likely causes.
+//! Formats the results of `skep test network`. Each node gets a row, and failures are listed with their
+//! likely causes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

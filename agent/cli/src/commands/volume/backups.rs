@@ -1,4 +1,5 @@
-//! `skep volume backup`, `backups`, `restore` and `test`. Selects the backup for a given time, and describes what a restore will do.
+//! `skep volume backup`, `backups`, `restore` and `test`. Selects the backup for a given time, and describes
+//! what a restore will do.
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
@@ -33,8 +34,8 @@ pub struct VolumeSelector {
 
 #[derive(Debug, clap::Args)]
 pub struct BackupSelector {
-    /// Take the last copy or backup up to this time, such as 2026-12-23T14:05. Without an offset, the time is in this host's zone
-    /// [default: the newest backup]
+    /// Take the last copy or backup up to this time, such as 2026-12-23T14:05. Without an offset, the time is
+    /// in this host's zone [default: the newest backup]
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
     /// Take the backup with this id, even if it is from another node
@@ -106,7 +107,9 @@ pub fn find_by_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<
     Ok(first)
 }
 
-/// The backups of the volume with this id, oldest first. Another swarm's backups count only if they predate this swarm's first backup of the volume, which excludes those of a restore drill. Backups with a future timestamp never count.
+/// The backups of the volume with this id, oldest first. Another swarm's backups count only if they predate
+/// this swarm's first backup of the volume, which excludes those of a restore drill. Backups with a future
+/// timestamp never count.
 pub fn for_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&'a Backup> {
     let limit = (Timestamp::now().as_second() + MAX_CLOCK_SKEW_S) * SECOND;
     let mut own: Vec<&Backup> = oldest_first
@@ -175,7 +178,8 @@ async fn find(
     ))
 }
 
-/// The last backup up to `at`, because users give the time at which the data was still good. If all backups are newer, the oldest one.
+/// The last backup up to `at`, because users give the time at which the data was still good. If all backups
+/// are newer, the oldest one.
 fn nearest(oldest_first: Vec<&Backup>, at: Option<i64>) -> Option<&Backup> {
     let before = oldest_first
         .iter()
@@ -240,7 +244,8 @@ async fn find_recovery_point(
     ))
 }
 
-/// Rejects a time in the future. It would select the newest data, which contains the very mistake that the user wants to undo.
+/// Rejects a time in the future. It would select the newest data, which contains the very mistake that the
+/// user wants to undo.
 fn ensure_past(text: &str, zone: &TimeZone, now: Timestamp) -> anyhow::Result<()> {
     // A date alone stands for the end of its day, so today's date is allowed.
     let slack = if text.contains(':') { 60 } else { 24 * 3600 };

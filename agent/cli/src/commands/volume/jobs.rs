@@ -1,4 +1,5 @@
-//! Starts a volume job, such as a backup or a restore, and follows its progress. Also implements `skep volume jobs`. The managers store each job, so it continues when the command exits.
+//! Starts a volume job, such as a backup or a restore, and follows its progress. Also implements
+//! `skep volume jobs`. The managers store each job, so it continues when the command exits.
 
 use std::time::Duration;
 
@@ -36,7 +37,8 @@ pub struct DataSource {
     pub recovery_point: Option<RecoveryPoint>,
 }
 
-/// Starts a job on the volumes of `location`, or on the repository if that is `None`. Waits for a running backup of these volumes first, unless `detach` is set.
+/// Starts a job on the volumes of `location`, or on the repository if that is `None`. Waits for a running
+/// backup of these volumes first, unless `detach` is set.
 pub async fn run(
     kind: VolumeJobKind,
     location: Option<&VolumeLocation>,
@@ -106,7 +108,8 @@ pub async fn run(
     Ok(())
 }
 
-/// Shows a job's progress until it has ended. The job outlives a restart of this agent and the election of a new leader.
+/// Shows a job's progress until it has ended. The job outlives a restart of this agent and the election of a
+/// new leader.
 async fn follow(id: &str) -> anyhow::Result<JobRow> {
     let mut last_line = String::new();
     let mut last_contact_at = Instant::now();

@@ -1,4 +1,5 @@
-//! `skep volume move`, `moves` and `cancel`. Shows what a move will do, asks for confirmation, and then follows its progress. The managers drive the move, so it continues when this command exits.
+//! `skep volume move`, `moves` and `cancel`. Shows what a move will do, asks for confirmation, and then
+//! follows its progress. The managers drive the move, so it continues when this command exits.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, clap::Args)]
 pub struct MoveOptions {
-    /// The name of a volume, or a folder that the label skep.volume.folders names. Without it, everything on --from moves
+    /// The name of a volume, or a folder that the label skep.volume.folders names. Without it, everything on
+    /// --from moves
     #[arg(required_unless_present = "from")]
     volume: Option<String>,
     /// The node that gets the data [default: the suitable node with the most free disk space]

@@ -18,13 +18,16 @@ use crate::commands::tables::table;
 
 #[derive(Debug, clap::Args)]
 pub struct ReplicationOptions {
-    /// Copy the volumes of all services this often, such as 1min. The label skep.volume.replication overrides this
+    /// Copy the volumes of all services this often, such as 1min. The label skep.volume.replication overrides
+    /// this
     #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     every: Option<i64>,
-    /// Store copies only on nodes that meet these constraints, such as node.labels.zone!=dmz, or on `all`. The label skep.volume.replication-nodes overrides this
+    /// Store copies only on nodes that meet these constraints, such as node.labels.zone!=dmz, or on `all`.
+    /// The label skep.volume.replication-nodes overrides this
     #[arg(long, value_name = "CONSTRAINTS", conflicts_with = "off")]
     nodes: Option<String>,
-    /// Stop copying and remove the copies, except for services with the label skep.volume.replication or skep.volume.failover
+    /// Stop copying and remove the copies, except for services with the label skep.volume.replication or
+    /// skep.volume.failover
     #[arg(long, conflicts_with = "every")]
     off: bool,
     /// Do not ask before copies are removed
@@ -36,7 +39,8 @@ pub struct ReplicationOptions {
 
 #[derive(Debug, clap::Args)]
 pub struct FailoverOptions {
-    /// The name of a volume, or a folder that the label skep.volume.folders names. Without it, all volumes of --from
+    /// The name of a volume, or a folder that the label skep.volume.folders names. Without it, all volumes of
+    /// --from
     #[arg(required_unless_present = "from")]
     volume: Option<String>,
     /// The node that is down

@@ -1,5 +1,5 @@
-//! `skep volume repository` and `skep volume password`: where backups go, and the password that opens them without the swarm.
-//! Secrets are never command-line options, because other users can read a command line.
+//! `skep volume repository` and `skep volume password`: where backups go, and the password that opens them
+//! without the swarm. Secrets are never command-line options, because other users can read a command line.
 
 use std::path::{Path, PathBuf};
 
@@ -13,8 +13,9 @@ use super::jobs::request;
 
 #[derive(Debug, clap::Args)]
 pub struct RepositoryOptions {
-    /// s3://BUCKET/PREFIX, or a folder that all nodes have mounted. The S3 key is read from AWS_ACCESS_KEY_ID,
-    /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or asked for. Without a location, the present repository is shown
+    /// s3://BUCKET/PREFIX, or a folder that all nodes have mounted. The S3 key is read from
+    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or asked for. Without a location, the
+    /// present repository is shown
     location: Option<String>,
     /// The S3 server, such as https://s3.example.com [default: Amazon S3]
     #[arg(long, value_name = "URL", requires = "location")]
@@ -28,16 +29,19 @@ pub struct RepositoryOptions {
     /// A file with the root certificates for the S3 server, in place of each node's own
     #[arg(long, value_name = "FILE", requires = "endpoint")]
     ca_file: Option<PathBuf>,
-    /// A file with the repository's password [default: a random password for a new repository, and a prompt for an existing one]
+    /// A file with the repository's password [default: a random password for a new repository, and a prompt
+    /// for an existing one]
     #[arg(long, value_name = "FILE", requires = "location")]
     password_file: Option<PathBuf>,
     /// When backups are made: a schedule as in the label skep.cron.schedule, or off [default: 0 3 * * *]
     #[arg(long)]
     schedule: Option<String>,
-    /// Make a new repository at the present location, because the old one is gone. The swarm forgets the key to the old one
+    /// Make a new repository at the present location, because the old one is gone. The swarm forgets the key
+    /// to the old one
     #[arg(long, requires = "location")]
     replace_lost: bool,
-    /// Take over the volumes of a lost swarm from its backups: that swarm's id, or none. Needed if the repository has such backups
+    /// Take over the volumes of a lost swarm from its backups: that swarm's id, or none. Needed if the
+    /// repository has such backups
     #[arg(long, value_name = "SWARM")]
     recover: Option<String>,
     /// Make no more backups, and forget the repository's keys. The backups stay where they are

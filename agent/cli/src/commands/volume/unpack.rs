@@ -1,4 +1,5 @@
-//! `skep volume unpack`: extracts the data from a standby copy on this host, without a swarm and without an agent.
+//! `skep volume unpack`: extracts the data from a standby copy on this host, without a swarm and without an
+//! agent.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,7 +19,8 @@ pub struct UnpackOptions {
     copy: PathBuf,
     /// A new folder, which gets one folder for each volume. Without it, the command only describes the copy
     target: Option<PathBuf>,
-    /// Take the last recovery point up to this time, such as 2026-12-23T14:05 [default: the newest recovery point]
+    /// Take the last recovery point up to this time, such as 2026-12-23T14:05 [default: the newest recovery
+    /// point]
     #[arg(long, value_name = "TIME", requires = "target")]
     at: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! The node-specific inputs for creating a task's container, and the reasons why a node may be unable to create it.
+//! The node-specific inputs for creating a task's container, and the reasons why a node may be unable to
+//! create it.
 
 use skep_model::NetworkAttachment;
 use skep_orchestrator::docker_socket::Sockets;
@@ -19,7 +20,8 @@ pub struct NodeContext {
     pub etc_files: Vec<FileMount>,
     /// The task's secrets and configs.
     pub files: Vec<FileMount>,
-    /// The Engine network for each of the task's networks, in the task's order. Empty means the Engine's default bridge.
+    /// The Engine network for each of the task's networks, in the task's order. Empty means the Engine's
+    /// default bridge.
     pub networks: Vec<(String, Option<NetworkAttachment>)>,
 }
 

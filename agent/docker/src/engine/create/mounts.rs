@@ -1,5 +1,6 @@
-//! Builds the mounts of a task's container. Adds resolv.conf, hosts, secrets and configs to its own mounts. Skep's API socket replaces
-//! a mounted Docker socket. Rejects invalid mounts, and options that need a newer Docker Engine.
+//! Builds the mounts of a task's container. Adds resolv.conf, hosts, secrets and configs to its own mounts.
+//! Skep's API socket replaces a mounted Docker socket. Rejects invalid mounts, and options that need a newer
+//! Docker Engine.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -73,7 +74,8 @@ fn mount(requested: &MountSpec, spec: &ContainerSpec, context: &NodeContext) -> 
     })
 }
 
-/// Fails if the mount is invalid on any node. Uses the Engine's error texts: moby daemon/cluster/executor/container/validate.go and daemon/volume/mounts/linux_parser.go.
+/// Fails if the mount is invalid on any node. Uses the Engine's error texts: moby
+/// daemon/cluster/executor/container/validate.go and daemon/volume/mounts/linux_parser.go.
 pub fn check(mount: &MountSpec) -> Result<(), CreateError> {
     let MountSpec { source, target, .. } = mount;
     let invalid = |text: String| Err(CreateError::Mount(text));

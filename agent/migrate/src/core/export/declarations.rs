@@ -1,4 +1,5 @@
-//! The sections `networks`, `volumes`, `secrets` and `configs` of a stack file, which declare what the services refer to.
+//! The sections `networks`, `volumes`, `secrets` and `configs` of a stack file, which declare what the
+//! services refer to.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -103,7 +104,8 @@ impl<'a> Declarations<'a> {
         self.declare("volumes", name, translate(options, VOLUME))
     }
 
-    /// Stores the definition under a key that is unused or already has the same definition, and returns the key. Adds a `name` field if the CLI would derive a different name from that key.
+    /// Stores the definition under a key that is unused or already has the same definition, and returns the
+    /// key. Adds a `name` field if the CLI would derive a different name from that key.
     fn declare(&mut self, section: &str, name: &str, definition: Value) -> String {
         let is_external = definition["external"] == true;
         let short = self.unscoped(name).filter(|_| !is_external).unwrap_or(name);
@@ -129,7 +131,8 @@ impl<'a> Declarations<'a> {
     }
 }
 
-/// Converts an IPAM config. The default gateway (the subnet's first address) is dropped. Any other gateway stays in `config`, so that it is reported.
+/// Converts an IPAM config. The default gateway (the subnet's first address) is dropped. Any other gateway
+/// stays in `config`, so that it is reported.
 fn subnet(config: &mut Value) -> Value {
     let number = |address: &str| match address.parse::<IpAddr>().ok()? {
         IpAddr::V4(address) => Some(u128::from(address.to_bits())),

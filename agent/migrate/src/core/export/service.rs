@@ -1,4 +1,5 @@
-//! Converts a service's spec into its entry in a stack file. Settings that only need renaming are listed in the tables below.
+//! Converts a service's spec into its entry in a stack file. Settings that only need renaming are listed in
+//! the tables below.
 
 use serde_json::{Map, Value, json};
 
@@ -130,7 +131,8 @@ const GENERATED_FIELDS: [&str; 5] = [
     "/TaskTemplate/ContainerSpec/Isolation",
 ];
 
-/// Moves the settings that a stack file can express out of `spec`, and returns them with notes on what deploying the file would change. `key` is the service's name in the file.
+/// Moves the settings that a stack file can express out of `spec`, and returns them with notes on what
+/// deploying the file would change. `key` is the service's name in the file.
 pub fn write(key: &str, spec: &mut Value, declared: &mut Declarations) -> (Value, Vec<String>) {
     let mut notes = Vec::new();
     take_key(&mut spec["Labels"], STACK_LABEL);
@@ -332,7 +334,8 @@ fn translate_each(list: &mut [Value], settings: &[Setting]) -> Value {
     written.filter(|item| *item != json!({})).collect()
 }
 
-/// Adds a note if the list is unsorted. `docker stack deploy` sorts some lists that `docker service update` does not sort.
+/// Adds a note if the list is unsorted. `docker stack deploy` sorts some lists that `docker service update`
+/// does not sort.
 fn check_order<T: PartialOrd>(what: &str, keys: impl Iterator<Item = T>, notes: &mut Vec<String>) {
     if !keys.is_sorted() {
         notes.push(format!("a deployment sorts the {what}, which replaces the tasks"));

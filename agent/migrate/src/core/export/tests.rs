@@ -1,4 +1,5 @@
-//! Tests the text of an exported stack file and its notes. `tests/tests/swarm/export.rs` deploys an export with the docker CLI.
+//! Tests the text of an exported stack file and its notes. `tests/tests/swarm/export.rs` deploys an export
+//! with the docker CLI.
 
 use super::*;
 

@@ -1,8 +1,10 @@
-//! Moves values from the API's JSON to a stack file, and converts durations, sizes and CPUs to stack file syntax.
+//! Moves values from the API's JSON to a stack file, and converts durations, sizes and CPUs to stack file
+//! syntax.
 
 use serde_json::{Value, json};
 
-/// Maps one setting: its JSON pointer in the API object, its path in the stack file, and a function that converts the value.
+/// Maps one setting: its JSON pointer in the API object, its path in the stack file, and a function that
+/// converts the value.
 pub type Setting = (&'static str, &'static str, fn(Value) -> Value);
 
 pub fn text(value: &Value) -> &str {

@@ -1,7 +1,7 @@
 //! Prints a stack file as YAML, with `$` escaped so that the docker CLI substitutes no variables.
 //!
-//! The CLI reads YAML 1.1, where a bare `on`, `no` or `1_000` is not a string. Libraries for YAML 1.2, such as serde_yaml, leave such
-//! words bare. This printer quotes every string value.
+//! The CLI reads YAML 1.1, where a bare `on`, `no` or `1_000` is not a string. Libraries for YAML 1.2, such
+//! as serde_yaml, leave such words bare. This printer quotes every string value.
 
 use serde_json::Value;
 

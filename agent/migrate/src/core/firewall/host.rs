@@ -1,6 +1,7 @@
 //! Finds the clients that one host's chain `DOCKER-USER` lets through to a published port.
 //!
-//! An allow list cannot refer to interfaces. So a client is assumed to arrive on the interface through which the host routes to it.
+//! An allow list cannot refer to interfaces. So a client is assumed to arrive on the interface through which
+//! the host routes to it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +64,8 @@ pub struct Access {
 pub struct Filter {
     all: AddressSet,
     tables: Vec<Chains>,
-    /// The clients that are routed through each interface. With equal routes, a client can belong to several interfaces.
+    /// The clients that are routed through each interface. With equal routes, a client can belong to several
+    /// interfaces.
     clients_by_interface: BTreeMap<String, AddressSet>,
     own_addresses: BTreeMap<String, AddressSet>,
     bridges: BTreeMap<String, AddressSet>,
@@ -104,7 +106,8 @@ impl Filter {
             let (is_local, network) = match words.as_slice() {
                 ["default", ..] => (false, Some(self.all.clone())),
                 ["local", address, ..] => (true, parse_addresses(address)),
-                // Routes such as `broadcast ...` and `unreachable ...` do not start with an address, and are skipped.
+                // Routes such as `broadcast ...` and `unreachable ...` do not start with an address, and are
+                // skipped.
                 [network, ..] => (false, parse_addresses(network)),
                 [] => continue,
             };
@@ -218,7 +221,8 @@ struct Evaluator<'a> {
 }
 
 impl Evaluator<'_> {
-    /// Returns the clients that are finally allowed. `after` holds the clients that are allowed if the chain returns.
+    /// Returns the clients that are finally allowed. `after` holds the clients that are allowed if the chain
+    /// returns.
     fn evaluate_chain(&mut self, name: &str, after: &AddressSet, depth: usize) -> AddressSet {
         let chains = self.chains;
         let mut through = after.clone();

@@ -1,5 +1,5 @@
-//! Reads rules as `iptables-save` prints them, and finds the clients whose first packet a rule matches. The options are those of
-//! iptables(8) and iptables-extensions(8).
+//! Reads rules as `iptables-save` prints them, and finds the clients whose first packet a rule matches. The
+//! options are those of iptables(8) and iptables-extensions(8).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,7 +26,8 @@ const NON_TERMINATING_TARGETS: [&str; 8] = [
 /// The comments that mark Skep's own rules. These rules do not restrict clients.
 const OWN_COMMENTS: [&str; 2] = ["skep", "skep-move"];
 
-/// The first packet of a connection to a published port, as the chain `DOCKER-USER` sees it: after Docker has changed its destination.
+/// The first packet of a connection to a published port, as the chain `DOCKER-USER` sees it: after Docker has
+/// changed its destination.
 #[derive(Clone, Debug)]
 pub struct Packet<'a> {
     /// `tcp`, `udp` or `sctp`.

@@ -1,5 +1,5 @@
-//! Tests the translation of `DOCKER-USER` with rules as `iptables-save` prints them. The swarm has a web server in the routing mesh,
-//! and a database in host mode.
+//! Tests the translation of `DOCKER-USER` with rules as `iptables-save` prints them. The swarm has a web
+//! server in the routing mesh, and a database in host mode.
 
 use super::*;
 

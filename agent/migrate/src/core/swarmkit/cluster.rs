@@ -1,4 +1,5 @@
-//! Reads the swarm's cluster object: id, settings, address pools and unlock key. Certificates, join tokens and network keys are not migrated.
+//! Reads the swarm's cluster object: id, settings, address pools and unlock key. Certificates, join tokens
+//! and network keys are not migrated.
 
 use skep_model::*;
 
@@ -7,7 +8,8 @@ use crate::core::decrypt;
 use crate::core::protobuf::Message;
 
 pub fn cluster(cluster: &mut Message) -> Cluster {
-    // Skip the root CA with the join tokens, the network keys with their Lamport clock, and the revoked certificates.
+    // Skip the root CA with the join tokens, the network keys with their Lamport clock, and the revoked
+    // certificates.
     cluster.skip(&[4, 5, 6, 8]);
     if cluster.flag(10) {
         cluster.mark_unsupported("FIPS mode");

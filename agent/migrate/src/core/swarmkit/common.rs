@@ -1,4 +1,5 @@
-//! Reads Docker Swarm's secrets and configs, and the small protobuf messages that several kinds of objects share.
+//! Reads Docker Swarm's secrets and configs, and the small protobuf messages that several kinds of objects
+//! share.
 
 use skep_model::*;
 

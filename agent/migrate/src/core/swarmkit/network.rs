@@ -1,4 +1,5 @@
-//! Reads a Docker Swarm network. An overlay network keeps its old subnets, because firewall rules and database settings refer to them.
+//! Reads a Docker Swarm network. An overlay network keeps its old subnets, because firewall rules and
+//! database settings refer to them.
 
 use skep_model::*;
 

@@ -1,4 +1,5 @@
-//! Reads a Docker Swarm node's labels, role and availability. Also reads enough of the node's description to recognize the host.
+//! Reads a Docker Swarm node's labels, role and availability. Also reads enough of the node's description to
+//! recognize the host.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
-//! Reads a Docker Swarm service's mode, resources, restart policy, placement, update settings, networks and ports. `container.rs`
-//! reads the container options.
+//! Reads a Docker Swarm service's mode, resources, restart policy, placement, update settings, networks and
+//! ports. `container.rs` reads the container options.
 
 use skep_model::*;
 
@@ -7,7 +7,8 @@ use super::common::{annotations, driver, meta, platform, resources};
 use super::container::container;
 use crate::core::protobuf::{self, Message};
 
-/// The values of `UpdateStatus.UpdateState` in which tasks of two versions may run: updating, paused, rolling back, rollback paused.
+/// The values of `UpdateStatus.UpdateState` in which tasks of two versions may run: updating, paused, rolling
+/// back, rollback paused.
 const UNFINISHED_UPDATE_STATES: [u64; 4] = [1, 2, 4, 5];
 
 #[derive(Clone, Debug, Default)]

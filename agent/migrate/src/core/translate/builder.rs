@@ -60,7 +60,8 @@ impl Builder<'_> {
         self.notes.add_loss(kind, format!("{}: {reason}", self.title(id)));
     }
 
-    /// Sets the allow list label for the published ports of `service`, or the swarm's default if `service` is `None`.
+    /// Sets the allow list label for the published ports of `service`, or the swarm's default if `service` is
+    /// `None`.
     pub fn set_allow_label(&self, service: Option<&str>, labels: &mut Labels) {
         let mut all = self.allowed.iter();
         if let Some(allowed) = all.rfind(|allowed| allowed.service.as_deref() == service) {

@@ -1,4 +1,6 @@
-//! Migrates the task history that the planners need. The history shows which node has each slot's data, and which tasks have ended permanently. Without it, a database could start on an empty volume, and a finished job would run again.
+//! Migrates the task history that the planners need. The history shows which node has each slot's data, and
+//! which tasks have ended permanently. Without it, a database could start on an empty volume, and a finished
+//! job would run again.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,8 @@ use crate::core::requirements::{can_run_on, has_host_data, is_global};
 use crate::core::swarmkit::{OldService, OldTask};
 
 impl Builder<'_> {
-    /// Imports the service's task history. Adds the tasks that must start on their old nodes to `pins`, even if an error is returned.
+    /// Imports the service's task history. Adds the tasks that must start on their old nodes to `pins`, even
+    /// if an error is returned.
     pub(super) fn import_history(
         &mut self,
         service: &OldService,
@@ -58,7 +61,8 @@ impl Builder<'_> {
         result
     }
 
-    /// Whether a task must start on the node where it ran: it has data there, or that node is paused and no other node would run it.
+    /// Whether a task must start on the node where it ran: it has data there, or that node is paused and no
+    /// other node would run it.
     fn needs_old_node(&self, spec: &ServiceSpec, node_id: &str) -> bool {
         let mut nodes = self.old.nodes.iter();
         let is_paused = |node: &Node| node.id == node_id && node.spec.availability() == Availability::Pause;
@@ -66,8 +70,8 @@ impl Builder<'_> {
             || nodes.clone().any(is_paused) && (is_global(spec) || !nodes.any(|node| can_run_on(spec, node)))
     }
 
-    /// Records that the task ran and was stopped, and creates its successor. The successor inherits the node with the data. The
-    /// planner would not create a successor if the restart policy is `none`.
+    /// Records that the task ran and was stopped, and creates its successor. The successor inherits the node
+    /// with the data. The planner would not create a successor if the restart policy is `none`.
     fn record_stopped(&mut self, service: &OldService, task: &OldTask) -> Result<(), String> {
         if !self.state.nodes.contains_key(&task.node_id) {
             return Err(format!(
@@ -151,7 +155,8 @@ impl Builder<'_> {
     }
 }
 
-/// Groups the service's tasks by slot, or by node if the service is global. Each group is sorted from oldest to newest. For a job, only the tasks of its latest run are included.
+/// Groups the service's tasks by slot, or by node if the service is global. Each group is sorted from oldest
+/// to newest. For a job, only the tasks of its latest run are included.
 fn tasks_by_slot<'a>(tasks: &'a [OldTask], service: &OldService) -> Vec<Vec<&'a OldTask>> {
     let counts = |task: &&OldTask| {
         task.service_id == service.id

@@ -1,5 +1,6 @@
-//! Finds the hosts with the volumes of a service that has no task history, such as a service with 0 replicas. Docker Swarm deletes the
-//! tasks of such a service, so only the hosts' lists of volumes show where its data is.
+//! Finds the hosts with the volumes of a service that has no task history, such as a service with 0 replicas.
+//! Docker Swarm deletes the tasks of such a service, so only the hosts' lists of volumes show where its data
+//! is.
 
 use skep_model::*;
 use skep_orchestrator::placement::is_local_volume;
@@ -12,8 +13,8 @@ use crate::core::requirements::{has_variable_source, host_data, is_global, meets
 use crate::core::swarmkit::OldService;
 
 impl Builder<'_> {
-    /// Pins each slot to the only host that has its volumes. If several hosts have them, all but one copy are stale, and the user must
-    /// decide.
+    /// Pins each slot to the only host that has its volumes. If several hosts have them, all but one copy are
+    /// stale, and the user must decide.
     pub(super) fn pin_idle_slots(&mut self, service: &OldService, pins: &mut Vec<ImportPin>) {
         let old = self.old;
         let spec = &service.spec;
@@ -48,7 +49,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Picks the host with the current data: the only one in `hosts`, or else the only one on which another service runs with one of the volumes.
+    /// Picks the host with the current data: the only one in `hosts`, or else the only one on which another
+    /// service runs with one of the volumes.
     fn current_host(&self, hosts: &[&Node], volumes: &[String]) -> Option<String> {
         let is_used_on = |node: &Node| {
             let tasks = self.old.tasks.iter();

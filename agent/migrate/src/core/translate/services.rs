@@ -1,5 +1,5 @@
-//! Creates the migrated services. Each service keeps its published ports, and its previous spec for rollbacks. A task with data
-//! starts on the node that has it.
+//! Creates the migrated services. Each service keeps its published ports, and its previous spec for
+//! rollbacks. A task with data starts on the node that has it.
 
 use skep_model::*;
 use skep_orchestrator::check;
@@ -31,7 +31,8 @@ impl Builder<'_> {
                 self.notes.add_uncertainty(Loss::Data, text);
             }
             self.pin_idle_slots(service, &mut import.pins);
-            // Set this after importing the history, because the recorded tasks must not trigger the startup period.
+            // Set this after importing the history, because the recorded tasks must not trigger the startup
+            // period.
             if let Some(mut created) = self.state.services.edit(&service.id) {
                 created.import = Some(import);
             }
@@ -46,7 +47,8 @@ impl Builder<'_> {
         if let Some(missing) = networks.chain(payloads).find(|id| !self.exists(id)) {
             return Err(format!("it needs {}, which is left behind", self.title(missing)));
         }
-        // Create the service with its old port numbers, then update it to the real spec. The update keeps allocated ports where the spec names none.
+        // Create the service with its old port numbers, then update it to the real spec. The update keeps
+        // allocated ports where the spec names none.
         let create = CreateService {
             id: id.clone(),
             spec: with_allocated_ports(&spec, &old.ports),

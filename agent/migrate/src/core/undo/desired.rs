@@ -1,4 +1,5 @@
-//! Selects the Skep objects to migrate back, and adapts them to Docker. For example, Docker needs a constraint to keep a task with its volume, and lets only one service publish a given port.
+//! Selects the Skep objects to migrate back, and adapts them to Docker. For example, Docker needs a
+//! constraint to keep a task with its volume, and lets only one service publish a given port.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,7 +87,8 @@ impl DesiredState {
         }
     }
 
-    /// Resolves port conflicts. In Skep, services on different floating IPs can publish the same port. The service without a floating IP keeps it.
+    /// Resolves port conflicts. In Skep, services on different floating IPs can publish the same port. The
+    /// service without a floating IP keeps it.
     fn resolve_port_conflicts(&mut self, notes: &mut Notes) {
         let mut specs: Vec<&mut ServiceSpec> = self.objects.services.values_mut().collect();
         specs.sort_by_key(|spec| spec.labels.contains_key(floating_ip::ADDRESS_LABEL));
@@ -115,7 +117,8 @@ impl DesiredState {
         }
     }
 
-    /// Resolves subnet conflicts, which arise because both swarms allocate from the same pool. Docker accepts a network whose subnet is taken, but never starts its tasks.
+    /// Resolves subnet conflicts, which arise because both swarms allocate from the same pool. Docker accepts
+    /// a network whose subnet is taken, but never starts its tasks.
     fn resolve_subnet_conflicts(&mut self, current: &NormalizedState, scope: &Scope, notes: &mut Notes) {
         let subnets = |network: &Network| -> Vec<IpNet> {
             let configs = network
@@ -151,7 +154,8 @@ impl DesiredState {
     }
 }
 
-/// Returns Docker's node for the same host. A host that has rejoined has a new id, so the name is tried as well.
+/// Returns Docker's node for the same host. A host that has rejoined has a new id, so the name is tried as
+/// well.
 pub fn docker_node<'a>(docker: &'a OldSwarm, node: &Node) -> Option<&'a Node> {
     let same = docker.nodes.iter().find(|own| own.id == node.id);
     let named = node_named(docker, node_name(node));

@@ -1,4 +1,5 @@
-//! Normalizes a swarm's services, networks, secrets and configs, so that Skep's and Docker's can be compared. Objects refer to each other by name, and allocated values (ports, subnets) are explicit.
+//! Normalizes a swarm's services, networks, secrets and configs, so that Skep's and Docker's can be compared.
+//! Objects refer to each other by name, and allocated values (ports, subnets) are explicit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +58,8 @@ impl NormalizedState {
         named
     }
 
-    /// Returns the objects that the service uses. A port in the routing mesh counts as a use of the ingress network.
+    /// Returns the objects that the service uses. A port in the routing mesh counts as a use of the ingress
+    /// network.
     pub fn dependencies(&self, spec: &ServiceSpec) -> BTreeSet<Dependency> {
         let networks = spec.task.networks.iter().map(|attachment| &attachment.target);
         let ingress = self.networks.iter().filter(|(_, network)| {
@@ -123,7 +125,9 @@ fn normalize_network(network: &Network) -> Network {
     }
 }
 
-/// Whether two networks are equivalent. Networks are immutable, so equal ids are enough. Otherwise the comparison allows for two things: Docker allocates subnets to a network that specifies none, and it forgets reserved addresses.
+/// Whether two networks are equivalent. Networks are immutable, so equal ids are enough. Otherwise the
+/// comparison allows for two things: Docker allocates subnets to a network that specifies none, and it
+/// forgets reserved addresses.
 pub fn is_same_network(wanted: &Network, existing: &Network) -> bool {
     let settings = |network: &Network| NetworkSpec {
         ipam: None,
@@ -140,7 +144,8 @@ pub fn is_same_network(wanted: &Network, existing: &Network) -> bool {
     wanted.id == existing.id || (settings(wanted) == settings(existing) && has_subnets)
 }
 
-/// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is kept only if `wanted` has one.
+/// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is kept
+/// only if `wanted` has one.
 pub fn comparable(spec: &ServiceSpec, wanted: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     defaults::insert(&mut spec);
@@ -161,7 +166,8 @@ pub fn with_hold_constraint(spec: &ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// Returns a variant of `spec` that runs no tasks. It also releases its ports, networks, secrets and configs, so that these can be replaced.
+/// Returns a variant of `spec` that runs no tasks. It also releases its ports, networks, secrets and configs,
+/// so that these can be replaced.
 pub fn stopped(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = with_hold_constraint(spec);
     if let Some(ServiceMode::Replicated(mode)) = &mut spec.mode {

@@ -11,13 +11,15 @@ use super::normalized::stack_of;
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
     pub services: Services,
-    /// Whether to remove objects in the scope that only Docker has. Objects that could not be migrated to Skep are always kept.
+    /// Whether to remove objects in the scope that only Docker has. Objects that could not be migrated to
+    /// Skep are always kept.
     pub prune: bool,
     /// The ids of the Skep nodes whose labels and availability are copied back. Roles are never copied.
     pub nodes: BTreeSet<String>,
     /// Whether the swarm's settings and its ingress network are copied back.
     pub settings: bool,
-    /// Whether Docker's tasks were interrupted. Docker does not replace such tasks unless their restart condition is `any`.
+    /// Whether Docker's tasks were interrupted. Docker does not replace such tasks unless their restart
+    /// condition is `any`.
     pub after_restart: bool,
 }
 

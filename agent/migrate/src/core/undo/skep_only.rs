@@ -1,4 +1,5 @@
-//! Lists what cannot be migrated back to Docker Swarm because only Skep supports it, such as the gateway, floating IPs and `skep.*` labels.
+//! Lists what cannot be migrated back to Docker Swarm because only Skep supports it, such as the gateway,
+//! floating IPs and `skep.*` labels.
 
 use skep_model::*;
 use skep_orchestrator::backup::KEY_SECRET;
@@ -170,7 +171,8 @@ fn engine_version(node: &Node) -> Option<u32> {
         .ok()
 }
 
-/// Returns the task's options that older Engines silently drop, each with the first Engine version that supports it (moby's API changelog).
+/// Returns the task's options that older Engines silently drop, each with the first Engine version that
+/// supports it (moby's API changelog).
 fn newer_options(task: &TaskSpec) -> impl Iterator<Item = (&'static str, u32)> {
     let container = &task.container;
     let security = container.privileges.as_ref();

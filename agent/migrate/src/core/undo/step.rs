@@ -7,11 +7,13 @@ use skep_model::*;
 
 use crate::core::notes::{Notes, lines};
 
-/// One change to the Docker swarm. Service specs refer to networks, secrets and configs by name, not by id. The type has no `Debug`, because the specs contain secrets and registry logins.
+/// One change to the Docker swarm. Service specs refer to networks, secrets and configs by name, not by id.
+/// The type has no `Debug`, because the specs contain secrets and registry logins.
 #[derive(Clone)]
 pub enum Step {
     RemoveService(String),
-    /// Updates the service to this spec, which has no tasks or dependencies, and waits until its tasks have stopped.
+    /// Updates the service to this spec, which has no tasks or dependencies, and waits until its tasks have
+    /// stopped.
     StopService(ServiceSpec),
     RemovePayload(PayloadKind, String),
     RemoveNetwork(String),
@@ -34,7 +36,10 @@ pub enum Step {
 }
 
 impl Step {
-    /// Returns the sort key for execution. Outdated services stop before a drained node accepts tasks again. Names, ports and subnets are released before other objects take them. Nodes are updated before services, because Docker never schedules a task that was pending during an update of its service (swarmkit manager/scheduler/scheduler.go, `noSuitableNode`).
+    /// Returns the sort key for execution. Outdated services stop before a drained node accepts tasks again.
+    /// Names, ports and subnets are released before other objects take them. Nodes are updated before
+    /// services, because Docker never schedules a task that was pending during an update of its service
+    /// (swarmkit manager/scheduler/scheduler.go, `noSuitableNode`).
     pub(super) fn rank(&self) -> u8 {
         match self {
             Step::RemoveService(_) | Step::StopService(_) => 0,

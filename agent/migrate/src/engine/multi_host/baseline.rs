@@ -1,4 +1,5 @@
-//! Records the running tasks before each step of a migration of several hosts, and compares them with what runs at the end.
+//! Records the running tasks before each step of a migration of several hosts, and compares them with what
+//! runs at the end.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::engine::retry::retry;
 use crate::engine::verify;
 
 impl Migrator {
-    /// Protects the volumes and images of all hosts, and records the tasks of the services that Docker Swarm still has.
+    /// Protects the volumes and images of all hosts, and records the tasks of the services that Docker Swarm
+    /// still has.
     pub async fn hold_and_record(&mut self, observed: &ObservedState) -> anyhow::Result<()> {
         let docker = &observed.docker.backup.state;
         let inventories = self.hold(docker).await?;
@@ -21,7 +23,8 @@ impl Migrator {
         self.record.store(&self.swarm_dir)
     }
 
-    /// Users may remove services between two runs of the command. The services of an unfinished step are in neither swarm.
+    /// Users may remove services between two runs of the command. The services of an unfinished step are in
+    /// neither swarm.
     pub async fn forget_removed_services(&mut self) -> anyhow::Result<()> {
         if matches!(self.record.phase, Phase::Switching { .. }) {
             return Ok(());

@@ -1,4 +1,5 @@
-//! The connection to one host of a migration: a `skep migrate serve` process, started through SSH. Skep opens no port for a migration, so only someone who may log in as root can control a host.
+//! The connection to one host of a migration: a `skep migrate serve` process, started through SSH. Skep opens
+//! no port for a migration, so only someone who may log in as root can control a host.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -113,7 +114,8 @@ impl HostConnection {
     }
 }
 
-/// Builds the SSH command line. Every node chooses its own name, so no shell parses the command, and the name must not look like an option.
+/// Builds the SSH command line. Every node chooses its own name, so no shell parses the command, and the name
+/// must not look like an option.
 fn command_for(ssh: &str, host: &Host) -> anyhow::Result<Vec<String>> {
     ensure!(
         ssh.contains("{address}") || ssh.contains("{name}"),

@@ -158,7 +158,8 @@ pub fn phase(record: &MigrationRecord) -> String {
     }
 }
 
-/// Describes for the user what runs in Docker Swarm and what runs in Skep. `sealed` has the services of an unfinished step.
+/// Describes for the user what runs in Docker Swarm and what runs in Skep. `sealed` has the services of an
+/// unfinished step.
 pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &ClusterState) -> String {
     let host = |host: &Host| {
         let facts = &observed.facts[&host.id];

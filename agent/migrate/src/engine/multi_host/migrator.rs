@@ -1,4 +1,6 @@
-//! The state of a multi-host migration: its record, the connections to the hosts, and the observed state of both swarms. Whenever the command waits, it polls the swarms and keeps the hosts' port forwarding table up to date.
+//! The state of a multi-host migration: its record, the connections to the hosts, and the observed state of
+//! both swarms. Whenever the command waits, it polls the swarms and keeps the hosts' port forwarding table up
+//! to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -156,7 +158,8 @@ impl Migrator {
             .collect())
     }
 
-    /// Protects the volumes of all hosts, and the images of the services in `state`. A service stops on all hosts at once.
+    /// Protects the volumes of all hosts, and the images of the services in `state`. A service stops on all
+    /// hosts at once.
     pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<String, Inventory>> {
         let images = images_of(state);
         self.inventories(|_| HostRequest::Hold(images.clone())).await
@@ -270,7 +273,8 @@ impl Migrator {
         self.wait_until(SWARM_TIMEOUT, |_, _| None).await
     }
 
-    /// Reads `DOCKER-USER` again on the hosts that are still in Docker Swarm. If a host has lost all rules, for example in a reboot, its earlier rules are kept.
+    /// Reads `DOCKER-USER` again on the hosts that are still in Docker Swarm. If a host has lost all rules,
+    /// for example in a reboot, its earlier rules are kept.
     pub async fn read_firewalls(&mut self) -> anyhow::Result<()> {
         let mut choices = self.record.choices.clone();
         let switching = self.record.switching();
@@ -340,7 +344,8 @@ impl Migrator {
         Ok(())
     }
 
-    /// Changes a node of a swarm through that swarm's `manager`. Does nothing if `change` leaves the node as it is.
+    /// Changes a node of a swarm through that swarm's `manager`. Does nothing if `change` leaves the node as
+    /// it is.
     pub async fn update_node(
         &self,
         (swarm, manager): (Swarm, &str),

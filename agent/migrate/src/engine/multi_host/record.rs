@@ -1,4 +1,6 @@
-//! Stores the progress of a multi-host migration in a file on the manager that runs the command. The file has no secrets, and is kept afterwards for `skep migrate undo`. `engine/sealed_state.rs` stores the services that are in neither swarm.
+//! Stores the progress of a multi-host migration in a file on the manager that runs the command. The file has
+//! no secrets, and is kept afterwards for `skep migrate undo`. `engine/sealed_state.rs` stores the services
+//! that are in neither swarm.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -62,7 +64,8 @@ pub enum Phase {
         services: Ids,
     },
     Done,
-    /// `Parcel` holds Skep's state. If the migration was not finished, `only` names the services that go back.
+    /// `Parcel` holds Skep's state. If the migration was not finished, `only` names the services that go
+    /// back.
     Undoing {
         only: Option<BTreeSet<String>>,
     },

@@ -1,9 +1,10 @@
 //! Changes roles in the old Docker swarm without losing its quorum.
 //!
-//! Docker demotes a manager in two steps: the node leaves Raft, and some seconds later it gets a worker's certificate (swarmkit
-//! manager/role_manager.go). If Docker restarts on that node between the steps, the node joins Raft again, then becomes a worker, and
-//! stays a voter that never answers. So a demotion is finished only with the new certificate. A power cut can still cause this, or
-//! interrupt a promotion. Then this host forces a new cluster, which is Docker's own remedy.
+//! Docker demotes a manager in two steps: the node leaves Raft, and some seconds later it gets a worker's
+//! certificate (swarmkit manager/role_manager.go). If Docker restarts on that node between the steps, the
+//! node joins Raft again, then becomes a worker, and stays a voter that never answers. So a demotion is
+//! finished only with the new certificate. A power cut can still cause this, or interrupt a promotion. Then
+//! this host forces a new cluster, which is Docker's own remedy.
 
 use std::time::Duration;
 
@@ -22,11 +23,13 @@ use crate::engine::retry::retry;
 
 /// Docker's managers begin an election after 10 to 20 s.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Docker's error texts for a swarm without quorum, and for a demotion that would lose it (swarmkit manager/state/raft/raft.go and manager/controlapi/node.go).
+/// Docker's error texts for a swarm without quorum, and for a demotion that would lose it (swarmkit
+/// manager/state/raft/raft.go and manager/controlapi/node.go).
 const NO_QUORUM_ERRORS: [&str; 2] = ["does not have a leader", "loss of quorum"];
 
 impl Migrator {
-    /// Gives the host this role in Docker Swarm. On return, the host acts in that role, and the swarm has since accepted a write.
+    /// Gives the host this role in Docker Swarm. On return, the host acts in that role, and the swarm has
+    /// since accepted a write.
     pub async fn set_role(&self, host: &Host, role: Role) -> anyhow::Result<()> {
         let socket = engine_socket(None);
         let path = format!("/nodes/{}", host.id);
@@ -34,7 +37,8 @@ impl Migrator {
             let facts: HostStatus = self.connection(&host.id).call(&HostRequest::Status).await?;
             let mut node = EngineApi(&socket).get(&path).await?;
             node["Spec"]["Role"] = json!(role.as_str());
-            // Docker takes the next step of a demotion at once after any update of the node. Otherwise it waits for up to 5 s.
+            // Docker takes the next step of a demotion at once after any update of the node. Otherwise it
+            // waits for up to 5 s.
             let update = format!("{path}/update?version={}", node["Version"]["Index"]);
             EngineApi(&socket).post(&update, &node["Spec"], None).await?;
             let has_role = match role {
@@ -53,7 +57,8 @@ impl Migrator {
         retry_with_quorum(attempt, async || self.force_new_cluster().await).await
     }
 
-    /// Makes this host the only voter of the Docker swarm. Refuses unless every majority includes this host, so no confirmed write is lost.
+    /// Makes this host the only voter of the Docker swarm. Refuses unless every majority includes this host,
+    /// so no confirmed write is lost.
     async fn force_new_cluster(&self) -> anyhow::Result<()> {
         let facts = self.facts().await?;
         let own = self.record.own_host()?;
@@ -81,7 +86,8 @@ impl Migrator {
     }
 }
 
-/// Repeats `attempt` until it succeeds. Calls `regain` whenever Docker has reported a lost quorum for longer than an election takes.
+/// Repeats `attempt` until it succeeds. Calls `regain` whenever Docker has reported a lost quorum for longer
+/// than an election takes.
 async fn retry_with_quorum(
     mut attempt: impl AsyncFnMut() -> anyhow::Result<()>,
     mut regain: impl AsyncFnMut() -> anyhow::Result<()>,
@@ -114,7 +120,8 @@ mod tests {
     const NO_LEADER: &str =
         "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that …";
 
-    /// Docker responds with `error` for `lasts`, or until a new cluster is forced. Returns the time after which the cluster was forced.
+    /// Docker responds with `error` for `lasts`, or until a new cluster is forced. Returns the time after
+    /// which the cluster was forced.
     async fn forced_after(error: &str, lasts: Duration) -> Option<Duration> {
         let begin = Instant::now();
         let forced = Cell::new(None);

@@ -1,4 +1,6 @@
-//! `skep migrate serve`: handles the requests of a migration on one host. Reads one request per line of standard input, and responds on standard output. The host switches swarms as a single host does (`in_place.rs`): Docker's `swarm` directory is renamed, never deleted.
+//! `skep migrate serve`: handles the requests of a migration on one host. Reads one request per line of
+//! standard input, and responds on standard output. The host switches swarms as a single host does
+//! (`in_place.rs`): Docker's `swarm` directory is renamed, never deleted.
 
 use std::fs::{self, File};
 use std::net::IpAddr;
@@ -206,7 +208,8 @@ async fn check(swarm_dir: &Path, address: IpAddr) -> anyhow::Result<()> {
     takeover::check().await
 }
 
-/// The addresses with which the host had joined Docker Swarm. `seen` is its address as the old managers saw it.
+/// The addresses with which the host had joined Docker Swarm. `seen` is its address as the old managers saw
+/// it.
 fn addresses(swarm_dir: &Path, seen: IpAddr) -> anyhow::Result<AddressOptions> {
     let path = swarm_dir.join("docker-state.json");
     let stored = fs::read(&path).with_context(|| format!("read {}", path.display()))?;

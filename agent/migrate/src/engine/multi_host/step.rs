@@ -1,6 +1,9 @@
-//! Executes one step of a multi-host migration (`crate::core::steps`). Every action first checks whether it is needed, so a step can be repeated from its beginning after a crash of any host.
+//! Executes one step of a multi-host migration (`crate::core::steps`). Every action first checks whether it
+//! is needed, so a step can be repeated from its beginning after a crash of any host.
 //!
-//! A service with data is never in both swarms. It is saved in an encrypted file ([`SealedState`]) and removed from Docker Swarm. Skep gets it only after every host has reported that none of its containers runs.
+//! A service with data is never in both swarms. It is saved in an encrypted file ([`SealedState`]) and
+//! removed from Docker Swarm. Skep gets it only after every host has reported that none of its containers
+//! runs.
 
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
@@ -27,8 +30,8 @@ use crate::engine::retry::retry;
 use crate::engine::sealed_state::SealedState;
 
 impl Migrator {
-    /// Starts the services in Skep, and removes them from Docker Swarm when they run. If somebody changes one of them meanwhile, all
-    /// stay in both swarms, and the next step is this one again.
+    /// Starts the services in Skep, and removes them from Docker Swarm when they run. If somebody changes one
+    /// of them meanwhile, all stay in both swarms, and the next step is this one again.
     pub async fn overlap(&mut self, observed: &ObservedState, services: &Ids) -> anyhow::Result<()> {
         say!("  starting them in Skep");
         self.import(
@@ -130,7 +133,8 @@ impl Migrator {
         parcel.delete()
     }
 
-    /// Updates the services that run in both swarms. After the last host, imports everything that the old swarm still has, because somebody may have deployed during the step.
+    /// Updates the services that run in both swarms. After the last host, imports everything that the old
+    /// swarm still has, because somebody may have deployed during the step.
     async fn import_others(&mut self, is_last: bool) -> anyhow::Result<()> {
         let observed = self.refresh().await?;
         let old = &observed.docker.backup.state;

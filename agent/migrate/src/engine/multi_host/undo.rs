@@ -1,6 +1,9 @@
-//! `skep migrate undo` for several hosts, at any point during or after the migration. All migrated hosts go back at the same time, and Skep's services pause meanwhile. Services that never left Docker Swarm keep running.
+//! `skep migrate undo` for several hosts, at any point during or after the migration. All migrated hosts go
+//! back at the same time, and Skep's services pause meanwhile. Services that never left Docker Swarm keep
+//! running.
 //!
-//! Skep's state is saved in [`SealedState`] before the first host leaves Skep. From then on, every action is idempotent.
+//! Skep's state is saved in [`SealedState`] before the first host leaves Skep. From then on, every action is
+//! idempotent.
 
 use std::collections::BTreeSet;
 
@@ -71,7 +74,8 @@ impl Migrator {
         all_run.context(NOT_ALL_RUNNING)
     }
 
-    /// Asks the user, and saves Skep's state. Returns the names of the services that go back, or `None` for everything.
+    /// Asks the user, and saves Skep's state. Returns the names of the services that go back, or `None` for
+    /// everything.
     async fn begin_undo(&mut self, consent: &ConsentOptions) -> anyhow::Result<Option<Names>> {
         let check = |difference: &Difference| difference.notes.check(&consent.accept_loss);
         let (_, _, preview) = self.plan_undo().await?;
@@ -89,7 +93,8 @@ impl Migrator {
         Ok(only)
     }
 
-    /// If `undo` was interrupted before it changed anything, Skep's swarm has kept running, and may have newer services than the saved state.
+    /// If `undo` was interrupted before it changed anything, Skep's swarm has kept running, and may have
+    /// newer services than the saved state.
     async fn refresh_sealed_state(&mut self, is_full_undo: bool) -> anyhow::Result<()> {
         let facts = retry(SWARM_TIMEOUT, async || self.facts().await).await?;
         if !is_full_undo || facts.values().any(|facts| facts.swarm != Some(Swarm::Skep)) {
@@ -109,7 +114,8 @@ impl Migrator {
         Ok(())
     }
 
-    /// Returns what must be written back: the state, the names of its services or `None` for everything, and the steps for Docker.
+    /// Returns what must be written back: the state, the names of its services or `None` for everything, and
+    /// the steps for Docker.
     async fn plan_undo(&mut self) -> anyhow::Result<(Backup, Option<Names>, Difference)> {
         let observed = retry(SWARM_TIMEOUT, async || self.observe().await).await?;
         let is_known = |id: &String| self.record.hosts.iter().any(|host| host.id == *id);
@@ -139,7 +145,8 @@ impl Migrator {
                 .filter(|id| !backup.state.services.contains_key(*id));
             let missing: Ids = missing.cloned().collect();
             copy_services(&mut backup.state, &sealed.state, &missing);
-            // If the power fails before the record says `Undoing`, the new saved state must still work for the interrupted step.
+            // If the power fails before the record says `Undoing`, the new saved state must still work for
+            // the interrupted step.
             backup.node_id = sealed.node_id;
         }
         let gone = backup
@@ -180,14 +187,16 @@ impl Migrator {
         SealedState::beside(&self.swarm_dir).delete()
     }
 
-    /// Drains the nodes, because a host that leaves Skep kills its containers. Draining gives a database its grace period, and starts it nowhere else.
+    /// Drains the nodes, because a host that leaves Skep kills its containers. Draining gives a database its
+    /// grace period, and starts it nowhere else.
     async fn stop_skep_tasks(&mut self) -> anyhow::Result<()> {
         let facts = retry(SWARM_TIMEOUT, async || self.facts().await).await?;
         let in_skep = facts.iter().filter(|(_, facts)| facts.is_active_in(Swarm::Skep));
         let Some((manager, _)) = in_skep.clone().find(|(_, facts)| facts.is_manager) else {
             return Ok(());
         };
-        // An interrupted `undo` may have left Skep's swarm without a majority, after it had stopped the tasks.
+        // An interrupted `undo` may have left Skep's swarm without a majority, after it had stopped the
+        // tasks.
         if in_skep.clone().all(|(_, facts)| facts.running.is_empty()) {
             return Ok(());
         }
@@ -268,7 +277,8 @@ impl Migrator {
             Some(format!("{} is not ready in Docker Swarm", host.name))
         };
         self.wait_until(SWARM_TIMEOUT, away).await?;
-        // Promote one at a time: Docker can fail if two managers join at once (swarmkit issue 2196). No task starts meanwhile, which keeps the hosts responsive.
+        // Promote one at a time: Docker can fail if two managers join at once (swarmkit issue 2196). No task
+        // starts meanwhile, which keeps the hosts responsive.
         for host in self
             .record
             .hosts

@@ -1,5 +1,5 @@
-//! Tests how the steps are written when Docker refuses them. A scripted Engine answers. `tests/tests/machines/migrate_single_host.rs` has a real
-//! Engine.
+//! Tests how the steps are written when Docker refuses them. A scripted Engine answers.
+//! `tests/tests/machines/migrate_single_host.rs` has a real Engine.
 
 use skep_model::NodeSpec;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

@@ -1,5 +1,5 @@
-//! The JSON of an alert. Its field `text` is for people, in the form that Slack and Mattermost expect. Its field `alerts` is for
-//! programs.
+//! The JSON of an alert. Its field `text` is for people, in the form that Slack and Mattermost expect. Its
+//! field `alerts` is for programs.
 
 use serde::Serialize;
 use skep_host::time::format_time;
@@ -95,7 +95,8 @@ fn format_line(alert: &Alert) -> String {
     }
 }
 
-/// Chat services treat `<!channel>` as a command to notify everybody, and container errors may contain any text.
+/// Chat services treat `<!channel>` as a command to notify everybody, and container errors may contain any
+/// text.
 fn escape_mentions(text: &str) -> String {
     text.replace('<', "‹").replace('>', "›")
 }

@@ -1,4 +1,5 @@
-//! The output of `skep alert ls`, and the text about alerts in `skep status`. The column names are in `agent/cli/src/commands/alert.rs`.
+//! The output of `skep alert ls`, and the text about alerts in `skep status`. The column names are in
+//! `agent/cli/src/commands/alert.rs`.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +83,8 @@ fn row(finding: &Finding, issue: Option<&TrackedIssue>) -> AlertRow {
     }
 }
 
-/// The issues that only the leader detects, and records for the other managers: full disks and failed alert deliveries.
+/// The issues that only the leader detects, and records for the other managers: full disks and failed alert
+/// deliveries.
 pub fn recorded_issues(state: &ClusterState) -> Vec<HealthIssue> {
     let Some(StoredAlerts {
         webhook,

@@ -1,4 +1,5 @@
-//! Tracks when each health issue began and which alerts were sent about it. An alert is due when an issue has lasted for the alert delay. Further alerts are due when the issue gets worse and when it ends.
+//! Tracks when each health issue began and which alerts were sent about it. An alert is due when an issue has
+//! lasted for the alert delay. Further alerts are due when the issue gets worse and when it ends.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +7,13 @@ use serde::{Deserialize, Serialize};
 use skep_model::api::finding::Finding;
 use skep_orchestrator::health::HealthIssue;
 
-/// An issue is resolved once it has been absent for the alert delay divided by this. A service whose tasks keep starting and failing thus counts as one issue.
+/// An issue is resolved once it has been absent for the alert delay divided by this. A service whose tasks
+/// keep starting and failing thus counts as one issue.
 const RESOLVE_DIVISOR: i64 = 4;
 /// An issue is persisted once it has lasted for the alert delay divided by this. Most issues end sooner.
 const PERSIST_DIVISOR: i64 = 4;
-/// A due alert waits for the alert delay divided by this, so that issues with a common cause are sent together.
+/// A due alert waits for the alert delay divided by this, so that issues with a common cause are sent
+/// together.
 const GROUP_WAIT_DIVISOR: i64 = 12;
 /// Further issues are not tracked until some of the tracked ones have ended.
 const MAX_TRACKED_ISSUES: usize = 200;
@@ -185,7 +188,8 @@ impl AlertTracker {
         self.next_at = now + delay;
     }
 
-    /// Returns the state that the next leader needs. It omits what that leader can observe itself, so it rarely changes.
+    /// Returns the state that the next leader needs. It omits what that leader can observe itself, so it
+    /// rarely changes.
     pub fn persistent_state(&self, now: i64, after: i64) -> AlertTracker {
         let mut state = self.clone();
         state

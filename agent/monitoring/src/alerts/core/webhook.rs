@@ -1,5 +1,6 @@
-//! The webhook address that alerts are sent to. It is stored as a secret, because anybody who knows the address can post messages, for
-//! example to a Slack channel. A label on that secret records the sent alerts for the next leader.
+//! The webhook address that alerts are sent to. It is stored as a secret, because anybody who knows the
+//! address can post messages, for example to a Slack channel. A label on that secret records the sent alerts
+//! for the next leader.
 
 use std::fmt;
 use std::sync::Arc;

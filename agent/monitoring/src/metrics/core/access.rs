@@ -1,4 +1,5 @@
-//! Decides who may read the metrics, and lists all nodes as Prometheus targets (`/targets`, for `http_sd_configs`).
+//! Decides who may read the metrics, and lists all nodes as Prometheus targets (`/targets`, for
+//! `http_sd_configs`).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -9,7 +10,8 @@ use skep_model::{Assignments, MetricsAssignment};
 use skep_network::core::constants::RESOLVER;
 use skep_network::core::peer_addresses;
 
-/// Whether a client may read the metrics. The swarm's nodes and containers always may. Local containers connect from their overlay address, and remote ones from their node's address.
+/// Whether a client may read the metrics. The swarm's nodes and containers always may. Local containers
+/// connect from their overlay address, and remote ones from their node's address.
 pub fn may_read(client: IpAddr, settings: &MetricsAssignment, items: &Assignments) -> bool {
     let is_node = || {
         let mut peers = items.peers.values();
@@ -44,7 +46,8 @@ pub fn forbidden_message(client: IpAddr) -> String {
     )
 }
 
-/// Lists the scrape targets: `path` on each node, and the swarm's metrics on each manager. A container reaches its own node at the resolver's address, which the firewall always allows.
+/// Lists the scrape targets: `path` on each node, and the swarm's metrics on each manager. A container
+/// reaches its own node at the resolver's address, which the firewall always allows.
 pub fn targets(items: &Assignments, own_id: &str, listen: SocketAddr, client: IpAddr, path: &str) -> Value {
     let names = unique_names(
         items

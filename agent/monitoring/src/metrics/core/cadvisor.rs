@@ -1,5 +1,6 @@
-//! `/metrics/cadvisor`: exports one series per container, with cAdvisor's names and labels, so that existing dashboards and alerts
-//! work. The leader adds the metrics of swarm-scheduler-exporter. The metrics of node-exporter are in `node_exporter.rs`.
+//! `/metrics/cadvisor`: exports one series per container, with cAdvisor's names and labels, so that existing
+//! dashboards and alerts work. The leader adds the metrics of swarm-scheduler-exporter. The metrics of
+//! node-exporter are in `node_exporter.rs`.
 
 use std::collections::BTreeMap;
 
@@ -145,7 +146,8 @@ fn labels(container: &Container) -> OwnedLabels<'_> {
     labels.into_iter().collect()
 }
 
-/// Writes `node_meta`. Dashboards join other metrics with it, by `instance` or by the containers' node id label.
+/// Writes `node_meta`. Dashboards join other metrics with it, by `instance` or by the containers' node id
+/// label.
 pub fn node(text: &mut TextEncoder, id: &str, hostname: &str) {
     let labels = [
         ("node_id", id),

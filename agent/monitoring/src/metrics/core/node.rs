@@ -1,4 +1,5 @@
-//! `/metrics`: the metrics of one node. After adding a metric, run `UPDATE_GOLDEN=1 cargo test` to update `metrics/golden/node.txt`.
+//! `/metrics`: the metrics of one node. After adding a metric, run `UPDATE_GOLDEN=1 cargo test` to update
+//! `metrics/golden/node.txt`.
 
 use skep_ebpf_loader::FlowUsage;
 use skep_host::core::prometheus::{TextEncoder, seconds};

@@ -1,5 +1,6 @@
-//! Provides the node-exporter metrics that existing Swarm dashboards use. They are part of `/metrics/cadvisor`, because dashboards
-//! join them with the metric `node_meta`. The join works only if all these metrics come from the same address.
+//! Provides the node-exporter metrics that existing Swarm dashboards use. They are part of
+//! `/metrics/cadvisor`, because dashboards join them with the metric `node_meta`. The join works only if all
+//! these metrics come from the same address.
 
 use std::collections::BTreeMap;
 

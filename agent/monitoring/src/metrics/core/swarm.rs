@@ -1,6 +1,7 @@
-//! `/metrics/swarm`: a manager's metrics about nodes, services, managers and certificates. All managers report the same values, apart
-//! from `skep_raft_*`, so queries use `max by (...)`. A manager without a leader reports nothing about the swarm: its values may be
-//! out of date, and could hide those of the other managers.
+//! `/metrics/swarm`: a manager's metrics about nodes, services, managers and certificates. All managers
+//! report the same values, apart from `skep_raft_*`, so queries use `max by (...)`. A manager without a
+//! leader reports nothing about the swarm: its values may be out of date, and could hide those of the other
+//! managers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +92,8 @@ fn certificates(text: &mut TextEncoder, facts: &Facts) {
     }
 }
 
-/// Writes one series for each health issue. Its text is not a label, because each change of the text would start a new series.
+/// Writes one series for each health issue. Its text is not a label, because each change of the text would
+/// start a new series.
 fn health_issues(text: &mut TextEncoder, issues: &[HealthIssue], nodes: &BTreeMap<&str, String>) {
     let mut family = text.gauge(
         "skep_fault",

@@ -1,11 +1,13 @@
-//! Sums the resource usage of each service's tasks on this node. The sums only grow, even when tasks end. Usage from before the agent
-//! began to count is left out, because Prometheus would show it as a sudden spike.
+//! Sums the resource usage of each service's tasks on this node. The sums only grow, even when tasks end.
+//! Usage from before the agent began to count is left out, because Prometheus would show it as a sudden
+//! spike.
 
 use std::collections::BTreeMap;
 
 use skep_model::TaskUsageStats;
 
-/// Resource usage of all tasks of one service. `cpu` is in nanoseconds, `tasks` is a count, and the rest is in bytes.
+/// Resource usage of all tasks of one service. `cpu` is in nanoseconds, `tasks` is a count, and the rest is
+/// in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServiceUsage {
     pub tasks: u64,

@@ -1,4 +1,5 @@
-//! Uses real sockets to test which connections the metrics server keeps open. Each address 127.0.0.x is a different client.
+//! Uses real sockets to test which connections the metrics server keeps open. Each address 127.0.0.x is a
+//! different client.
 
 use std::net::SocketAddr;
 

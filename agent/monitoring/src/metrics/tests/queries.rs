@@ -1,4 +1,5 @@
-//! Tests that the dashboards and alert rules in `packaging/` query only metrics and labels from the golden files.
+//! Tests that the dashboards and alert rules in `packaging/` query only metrics and labels from the golden
+//! files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,20 +1,22 @@
 //! The format of the packets with which nodes test the path of overlay networks.
 //!
-//! A test looks like a container's packet in VXLAN: a VXLAN header, an Ethernet header, and the test in place of an IP packet. The
-//! test is signed with the probes' key. The eBPF fast path ignores the test's EtherType, so the packet goes through the receiver's
-//! firewall and VXLAN device before it reaches the agent.
+//! A test looks like a container's packet in VXLAN: a VXLAN header, an Ethernet header, and the test in place
+//! of an IP packet. The test is signed with the probes' key. The eBPF fast path ignores the test's EtherType,
+//! so the packet goes through the receiver's firewall and VXLAN device before it reaches the agent.
 
 use ring::hmac;
 use skep_ebpf_loader::ETHERTYPE_TEST;
 
-/// The VNI of test packets. The swarm's networks use no VNI below 16. The other low VNIs are in `core/constants.rs`.
+/// The VNI of test packets. The swarm's networks use no VNI below 16. The other low VNIs are in
+/// `core/constants.rs`.
 const VNI: u32 = 3;
 const VXLAN_HEADER_LEN: usize = 8;
 const ETHERNET_HEADER_LEN: usize = 14;
 const MAGIC: [u8; 4] = *b"skpt";
 const SIGNED_LEN: usize = 4 + 1 + 1 + 4 + 4 + 8;
 const TAG_LEN: usize = 32;
-/// The destination and source MAC addresses of test packets. No interface has these addresses; the agent filters by EtherType.
+/// The destination and source MAC addresses of test packets. No interface has these addresses; the agent
+/// filters by EtherType.
 const MACS: [u8; 12] = [2, b's', b'k', 0, 0, 2, 2, b's', b'k', 0, 0, 1];
 
 /// The kind of a test packet.
@@ -64,7 +66,8 @@ pub struct TestFrame {
 }
 
 impl TestFrame {
-    /// Signs the test and encodes it as a UDP payload. The part after the inner Ethernet header is padded to `size` bytes.
+    /// Signs the test and encodes it as a UDP payload. The part after the inner Ethernet header is padded to
+    /// `size` bytes.
     pub fn encode(&self, key: &hmac::Key, size: u32) -> Vec<u8> {
         let mut bytes = vec![8, 0, 0, 0];
         bytes.extend((VNI << 8).to_be_bytes());
@@ -88,7 +91,8 @@ impl TestFrame {
         bytes
     }
 
-    /// Parses a frame from the VXLAN device, starting at its Ethernet header. Returns `None` unless it is a test for node `own`.
+    /// Parses a frame from the VXLAN device, starting at its Ethernet header. Returns `None` unless it is a
+    /// test for node `own`.
     pub fn decode(key: &hmac::Key, own: u32, frame: &[u8]) -> Option<TestFrame> {
         let (signed, rest) = frame.get(ETHERNET_HEADER_LEN..)?.split_at_checked(SIGNED_LEN)?;
         hmac::verify(key, signed, rest.get(..TAG_LEN)?).ok()?;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A fault is reported after this many failed connections in a row. A single failure may just mean that the manager is restarting.
+/// A fault is reported after this many failed connections in a row. A single failure may just mean that the
+/// manager is restarting.
 const FAILURE_THRESHOLD: u32 = 2;
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 const UNREACHABLE_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,8 +1,8 @@
-//! The messages and remedies for network faults between nodes. `docker node inspect`, `docker info` and `skep status` show them, and
-//! `docs/reference/networking.md` explains them.
+//! The messages and remedies for network faults between nodes. `docker node inspect`, `docker info` and
+//! `skep status` show them, and `docs/reference/networking.md` explains them.
 //!
-//! All faults of one kind share one message, however many nodes they concern. Both ends of a path detect a fault. Only the receiving
-//! end reports it to the managers, because the fault can be fixed on that node.
+//! All faults of one kind share one message, however many nodes they concern. Both ends of a path detect a
+//! fault. Only the receiving end reports it to the managers, because the fault can be fixed on that node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -66,7 +66,8 @@ impl ConnectivityFault {
         }
     }
 
-    /// Returns the destination node if the lost packets are sent by node `own`. The destination reports such a fault itself.
+    /// Returns the destination node if the lost packets are sent by node `own`. The destination reports such
+    /// a fault itself.
     pub fn receiver(&self, own: u32) -> Option<u32> {
         match self {
             Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel && *from == own => Some(*to),
@@ -191,7 +192,8 @@ impl FaultFormatter<'_> {
         Some(Finding::error(id, text, remedy))
     }
 
-    /// Returns the remedy text that tells the user to open a port on the nodes `to` for traffic from the nodes `from`.
+    /// Returns the remedy text that tells the user to open a port on the nodes `to` for traffic from the
+    /// nodes `from`.
     fn open_port_remedy(&self, port: &str, protocol: &str, from: &[u32], to: &[u32]) -> String {
         // Only UDP uses local addresses: managers are always dialed at their advertised address.
         let receivers = to

@@ -1,6 +1,8 @@
-//! Tests the path between two nodes. Decides whether the path is broken, in which direction, and when to test it again.
+//! Tests the path between two nodes. Decides whether the path is broken, in which direction, and when to test
+//! it again.
 //!
-//! A test run first sends a small request, which the other node answers. The run then sends a request of the full container MTU.
+//! A test run first sends a small request, which the other node answers. The run then sends a request of the
+//! full container MTU.
 
 use std::time::Duration;
 
@@ -10,12 +12,15 @@ use super::frame::TestKind;
 const MAX_REQUESTS: u32 = 5;
 /// The pause between two requests of a test run.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
-/// A broken path is tested again after this time. A working path is tested less often ([`PathCheck::interval`]).
+/// A broken path is tested again after this time. A working path is tested less often
+/// ([`PathCheck::interval`]).
 const RETEST_INTERVAL: Duration = Duration::from_secs(10);
-/// How many extra requests are sent when a working path stops answering. Sending them delays the verdict, so the other node has time
-/// to start its own test. If that node's requests arrive here, only the outgoing direction is broken.
+/// How many extra requests are sent when a working path stops answering. Sending them delays the verdict, so
+/// the other node has time to start its own test. If that node's requests arrive here, only the outgoing
+/// direction is broken.
 const EXTRA_REQUESTS: u32 = 18;
-/// The other node retests a broken path at least this often. So if nothing arrives for this long, the incoming direction is broken.
+/// The other node retests a broken path at least this often. So if nothing arrives for this long, the
+/// incoming direction is broken.
 const INBOUND_TIMEOUT: Duration = Duration::from_secs(20);
 /// If the other node sends the same request this many times, our responses are not reaching it.
 const REPEAT_THRESHOLD: u32 = 3;
@@ -55,7 +60,8 @@ pub struct PathCheck {
 }
 
 impl PathCheck {
-    /// Set `is_established` if the other node has been up for a while. Such a node might not be testing the path at the same time.
+    /// Set `is_established` if the other node has been up for a while. Such a node might not be testing the
+    /// path at the same time.
     pub fn new(now: Duration, interval: Duration, is_established: bool) -> Self {
         Self {
             due: now,
@@ -121,7 +127,8 @@ impl PathCheck {
         self.failure
     }
 
-    /// Returns the request that is due now, with the id of its test run. A new run uses `run_id`, which must never repeat.
+    /// Returns the request that is due now, with the id of its test run. A new run uses `run_id`, which must
+    /// never repeat.
     pub fn poll(&mut self, now: Duration, run_id: u64) -> Option<(TestKind, u64)> {
         if now < self.due {
             return None;

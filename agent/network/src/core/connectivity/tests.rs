@@ -144,7 +144,8 @@ fn a_port_that_is_closed_later_is_named_within_a_minute_and_never_in_the_wrong_d
         }
         let of_seven = net.nodes[6].faults(net.now);
         assert_eq!(of_seven.len(), 11, "{of_seven:?}");
-        // Node 7's neighbours must report the fault. Other nodes cannot know it yet, unless node 7's test packets reach them.
+        // Node 7's neighbours must report the fault. Other nodes cannot know it yet, unless node 7's test
+        // packets reach them.
         let telling = if is_inward {
             vec![1, 2, 3, 6, 8, 12]
         } else {
@@ -234,7 +235,8 @@ fn an_agent_that_restarts_is_no_fault_but_a_new_node_that_is_not_heard_is() {
     assert!(net.findings(1).is_empty());
     net.run(seconds(2), |_, _, _| true);
     assert_eq!(net.texts(1), [expected]);
-    // An established node may be silent for longer than a new one. During that grace period, no fault at all is reported for it.
+    // An established node may be silent for longer than a new one. During that grace period, no fault at all
+    // is reported for it.
     net.nodes[0].handle_probe_faults(&BTreeMap::new(), net.now);
     net.run(seconds(100), |_, _, _| false);
     net.nodes[0].handle_probe_faults(&silent(2, Silence::Inbound), net.now);

@@ -95,7 +95,8 @@ fn set(texts: &[&str]) -> BTreeSet<String> {
     texts.iter().map(|text| (*text).to_string()).collect()
 }
 
-/// The service `web` has a VIP, two tasks and one draining task. The service `db` has no VIP. The local task 10.0.1.9 sends the queries.
+/// The service `web` has a VIP, two tasks and one draining task. The service `db` has no VIP. The local task
+/// 10.0.1.9 sends the queries.
 fn app() -> Assignments {
     let draining = EndpointAssignment {
         draining: true,

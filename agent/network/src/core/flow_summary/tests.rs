@@ -155,7 +155,8 @@ fn who_is_in_another_network_has_a_name_too() {
     };
     let named = |network: &str, task: &str| (network.to_string(), task.to_string());
     assert_eq!(to_db(Some(DropReason::OtherNetwork)), named("front", "db.1"));
-    // This packet has the same destination address, but was not dropped. So it went to a host outside the swarm, which has no name.
+    // This packet has the same destination address, but was not dropped. So it went to a host outside the
+    // swarm, which has no name.
     assert_eq!(to_db(None), named("front", ""));
 }
 

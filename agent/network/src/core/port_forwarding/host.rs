@@ -1,6 +1,8 @@
-//! This host's copy of the table of forwarded ports, and the marks by which its firewall recognizes forwarded connections.
+//! This host's copy of the table of forwarded ports, and the marks by which its firewall recognizes forwarded
+//! connections.
 //!
-//! Skep uses the highest byte of a connection's mark: [`MARK_FORWARDED`], [`MARK_ACCEPTED`], and six bits for a host's number.
+//! Skep uses the highest byte of a connection's mark: [`MARK_FORWARDED`], [`MARK_ACCEPTED`], and six bits for
+//! a host's number.
 
 use std::net::Ipv4Addr;
 
@@ -12,16 +14,19 @@ use crate::core::port_forwarding::table::{ForwardedPort, ForwardingTable};
 pub const MARK_FORWARDED: u32 = 0x8000_0000;
 /// The forwarding host has checked the client, so the rules in `DOCKER-USER` do not apply.
 pub const MARK_ACCEPTED: u32 = 0x4000_0000;
-/// The bits for the number of the host that forwards the connection with the client's address. Zero if the connection is masqueraded.
+/// The bits for the number of the host that forwards the connection with the client's address. Zero if the
+/// connection is masqueraded.
 pub const SENDER_MASK: u32 = 0x3f00_0000;
 /// The mark of a connection that this host forwards with its own address as the source.
 pub const MARK_MASQUERADED: u32 = MARK_FORWARDED | MARK_ACCEPTED;
 /// A host's number must fit into the six bits of DSCP.
 const MAX_HOST_NUMBER: u32 = 63;
 
-/// The TCP port on which hosts test each other. Docker Swarm needs it open between all hosts. The firewall responds, not a program.
+/// The TCP port on which hosts test each other. Docker Swarm needs it open between all hosts. The firewall
+/// responds, not a program.
 pub const TEST_PORT: u16 = 7946;
-/// The client address used to test whether the network carries spoofed source addresses. It is reserved for benchmarks (RFC 2544).
+/// The client address used to test whether the network carries spoofed source addresses. It is reserved for
+/// benchmarks (RFC 2544).
 pub const TEST_CLIENT: Ipv4Addr = Ipv4Addr::new(198, 19, 255, 254);
 
 /// The contents of `passing.json`.

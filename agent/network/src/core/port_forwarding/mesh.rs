@@ -1,4 +1,6 @@
-//! Adapts the data plane of a host that has migrated to Skep, while other hosts are still in Docker Swarm. The eBPF programs see packets before the firewall does. So they must leave forwarded ports to the firewall, and admit the forwarding hosts.
+//! Adapts the data plane of a host that has migrated to Skep, while other hosts are still in Docker Swarm.
+//! The eBPF programs see packets before the firewall does. So they must leave forwarded ports to the
+//! firewall, and admit the forwarding hosts.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,9 +1,13 @@
 //! The nftables table `skep_passing` and its routes. The table runs before Docker's and Skep's own NAT rules.
 //!
-//! A new connection to a forwarded port is DNATed to another host. Connection tracking keeps it there even if the rules change. Its first packet has a TTL of 255, which tells the other host not to forward it again. There are two modes:
+//! A new connection to a forwarded port is DNATed to another host. Connection tracking keeps it there even if
+//! the rules change. Its first packet has a TTL of 255, which tells the other host not to forward it again.
+//! There are two modes:
 //!
 //! - **Masqueraded**: the source becomes this host's address. This works in every network.
-//! - **Transparent**: the source stays the client's address, and DSCP holds this host's number. The other host marks the connection with that number, and routes the replies through this host. A TTL of 255 on arrival shows that no router lies between the two (RFC 5082).
+//! - **Transparent**: the source stays the client's address, and DSCP holds this host's number. The other
+//!   host marks the connection with that number, and routes the replies through this host. A TTL of 255 on
+//!   arrival shows that no router lies between the two (RFC 5082).
 
 use std::fmt::Display;
 use std::net::Ipv4Addr;
@@ -28,7 +32,8 @@ const MARK_MASK: u32 = MARK_FORWARDED | MARK_ACCEPTED | SENDER_MASK;
 const SOURCE_PORTS: &str = "32768-65535";
 /// The routing table for replies through a host has this number plus the host's number.
 const ROUTING_TABLE_BASE: u32 = 29_440;
-/// Skep's routing rules come before those of most other programs. No other program is known to use this protocol number.
+/// Skep's routing rules come before those of most other programs. No other program is known to use this
+/// protocol number.
 const OWN_RULES: &str = "priority 97 protocol 115";
 const OWN_ROUTES: &str = "proto 115";
 
@@ -40,7 +45,8 @@ pub fn removal_script() -> String {
     format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
 }
 
-/// The script for `nft -f` that replaces the table in one transaction. Ports without target hosts get no rules.
+/// The script for `nft -f` that replaces the table in one transaction. Ports without target hosts get no
+/// rules.
 pub fn script(host: &HostTable, forwards: &[PortForward<'_>], interfaces: &[Interface]) -> String {
     let forwards: Vec<&PortForward<'_>> = forwards
         .iter()
@@ -56,7 +62,8 @@ pub fn script(host: &HostTable, forwards: &[PortForward<'_>], interfaces: &[Inte
     format!("{}table ip {TABLE} {{\n{}}}\n", removal_script(), chains.concat())
 }
 
-/// The commands for `ip -batch` that route replies back through the host that forwarded the connection transparently.
+/// The commands for `ip -batch` that route replies back through the host that forwarded the connection
+/// transparently.
 pub fn routes(host: &HostTable) -> String {
     let commands = |(number, sender): (u32, Ipv4Addr)| {
         let table = ROUTING_TABLE_BASE + number;
@@ -110,7 +117,8 @@ fn port_matches<'a>(ports: impl Iterator<Item = &'a ForwardedPort> + Clone) -> V
         .collect()
 }
 
-/// Chooses the destination of each new connection. The swarm's own hosts and containers are always allowed, as they are in Skep.
+/// Chooses the destination of each new connection. The swarm's own hosts and containers are always allowed,
+/// as they are in Skep.
 fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: &[Interface]) -> String {
     let bridges = interfaces.iter().map(|interface| interface.name.as_str());
     let bridges = bridges.filter(|name| is_docker_bridge(name)).chain(["lo"]);
@@ -192,7 +200,8 @@ fn forward_rules(host: &HostTable, port: &ForwardedPort, targets: &[Ipv4Addr]) -
     rules
 }
 
-/// Returns the chains that prevent a connection from being forwarded twice, respond to tests, and route replies.
+/// Returns the chains that prevent a connection from being forwarded twice, respond to tests, and route
+/// replies.
 fn inbound_chains(host: &HostTable) -> String {
     let is_masqueraded = format!("ip saddr {} ip ttl > 128", nft_set(&host.table.hosts));
     let mut first = vec!["fib daddr type != local return".to_string()];
@@ -234,7 +243,8 @@ fn inbound_chains(host: &HostTable) -> String {
     .concat()
 }
 
-/// Sets the source address, TTL and DSCP of forwarded connections. A preserved client address is translated to itself, so that no later rule masquerades it.
+/// Sets the source address, TTL and DSCP of forwarded connections. A preserved client address is translated
+/// to itself, so that no later rule masquerades it.
 fn snat_chains(host: &HostTable, interfaces: &[Interface]) -> String {
     let has = |mark: u32| format!("ct mark & {MARK_MASK:#x} == {mark:#x}");
     let mut addresses = interfaces.iter().flat_map(|interface| &interface.addresses);
@@ -259,7 +269,9 @@ fn snat_chains(host: &HostTable, interfaces: &[Interface]) -> String {
         + &base_chain("signs", "filter hook postrouting priority srcnat + 10", tags)
 }
 
-/// Lets this host's processes reach forwarded ports on 127.0.0.1. The kernel routes no loopback address to or from other hosts, unless `route_localnet` opens all local ports to the network. So packets carry the host's address while they are routed.
+/// Lets this host's processes reach forwarded ports on 127.0.0.1. The kernel routes no loopback address to or
+/// from other hosts, unless `route_localnet` opens all local ports to the network. So packets carry the
+/// host's address while they are routed.
 fn loopback_chains(own: Ipv4Addr, forwards: &[&PortForward<'_>]) -> String {
     const LOOPBACK: &str = "127.0.0.0/8";
     let is_sent = format!("ct mark & {MARK_FORWARDED:#x} != 0");
@@ -290,7 +302,8 @@ fn loopback_chains(own: Ipv4Addr, forwards: &[&PortForward<'_>]) -> String {
     .concat()
 }
 
-/// Derives each UDP port's conntrack zone from its target hosts. Otherwise a UDP flow that never pauses would stay with its old host forever. When the zone changes, the kernel treats the flow as new.
+/// Derives each UDP port's conntrack zone from its target hosts. Otherwise a UDP flow that never pauses would
+/// stay with its old host forever. When the zone changes, the kernel treats the flow as new.
 fn udp_zones(forwards: &[&PortForward<'_>]) -> String {
     let zone = |targets: &[Ipv4Addr]| {
         let mix = |hash: u32, target: &Ipv4Addr| {

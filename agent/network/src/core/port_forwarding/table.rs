@@ -1,4 +1,5 @@
-//! The table of published ports that hosts forward to each other during a migration from Docker Swarm. Every host gets the same table.
+//! The table of published ports that hosts forward to each other during a migration from Docker Swarm. Every
+//! host gets the same table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,12 +11,14 @@ use serde::{Deserialize, Serialize};
 /// The port forwarding table, which all hosts of a migration share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardingTable {
-    /// The node addresses of all hosts in both swarms. Hosts identify each other by their position in this set, so the set must not change during a migration.
+    /// The node addresses of all hosts in both swarms. Hosts identify each other by their position in this
+    /// set, so the set must not change during a migration.
     pub hosts: BTreeSet<Ipv4Addr>,
     pub ports: Vec<ForwardedPort>,
     /// The name of the host on which the user runs `skep migrate`.
     pub steered_from: String,
-    /// The ids of the services in Skep, by name. The agents on Docker's managers report any service that has one of these names but a different id.
+    /// The ids of the services in Skep, by name. The agents on Docker's managers report any service that has
+    /// one of these names but a different id.
     pub in_skep: BTreeMap<String, String>,
 }
 
@@ -43,10 +46,12 @@ pub struct ForwardedPort {
     pub from: BTreeSet<Ipv4Addr>,
     /// The hosts that serve the port.
     pub to: BTreeSet<Ipv4Addr>,
-    /// The clients that may connect. An empty list allows all clients. The forwarding host enforces this list.
+    /// The clients that may connect. An empty list allows all clients. The forwarding host enforces this
+    /// list.
     #[serde(with = "networks")]
     pub allowed: Vec<IpNet>,
-    /// Whether the task must see the client's address. Such a port is not forwarded where the address would be lost.
+    /// Whether the task must see the client's address. Such a port is not forwarded where the address would
+    /// be lost.
     pub needs_address: bool,
 }
 

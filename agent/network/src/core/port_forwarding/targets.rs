@@ -1,4 +1,5 @@
-//! Chooses the hosts that get the connections of a forwarded port, and lists the tests that this choice needs. `agent/migrate/src/port_forwarding/health_check.rs` runs them.
+//! Chooses the hosts that get the connections of a forwarded port, and lists the tests that this choice
+//! needs. `agent/migrate/src/port_forwarding/health_check.rs` runs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -31,7 +32,8 @@ pub enum ConnectResult {
 pub struct TargetHealth {
     /// The last result of each test, and the number of timeouts since.
     results: BTreeMap<ConnectTest, (ConnectResult, u8)>,
-    /// The hosts that have responded to a spoofed source address. That depends only on the network, so the test is not repeated.
+    /// The hosts that have responded to a spoofed source address. That depends only on the network, so the
+    /// test is not repeated.
     transparent_hosts: BTreeSet<Ipv4Addr>,
 }
 
@@ -71,9 +73,12 @@ impl TargetHealth {
         }
     }
 
-    /// The hosts with the best test results. If all time out, all are returned, because a firewall may drop only the tests.
+    /// The hosts with the best test results. If all time out, all are returned, because a firewall may drop
+    /// only the tests.
     ///
-    /// The result can be empty for a port that needs the client's address: no host can receive that address, or none serves the port. This host then serves the port itself, because the task may have moved here since the table was built.
+    /// The result can be empty for a port that needs the client's address: no host can receive that address,
+    /// or none serves the port. This host then serves the port itself, because the task may have moved here
+    /// since the table was built.
     pub fn targets(&self, host: &HostTable, port: &ForwardedPort) -> Vec<Ipv4Addr> {
         let rank = |target: Ipv4Addr| {
             let result = |test: ConnectTest| {
@@ -113,7 +118,8 @@ impl TargetHealth {
     }
 }
 
-/// The test of the service and the test of its host. In a routing mesh, one TCP port stands for all ports that have the same targets.
+/// The test of the service and the test of its host. In a routing mesh, one TCP port stands for all ports
+/// that have the same targets.
 fn tests_for(host: &HostTable, port: &ForwardedPort, target: Ipv4Addr) -> [ConnectTest; 2] {
     let own = Some(port).filter(|port| port.needs_address);
     let mut similar = own

@@ -156,7 +156,8 @@ fn build_with(items: &Assignments, dead: &[u32], locals: &[ConnectedEndpoint]) -
     with(items, dead, locals, &BTreeSet::new(), build)
 }
 
-/// The hashes are pinned, because all nodes of a swarm must agree on them. "abc" is the first SHA-256 example of FIPS 180-4.
+/// The hashes are pinned, because all nodes of a swarm must agree on them. "abc" is the first SHA-256 example
+/// of FIPS 180-4.
 #[test]
 fn task_hash_is_golden() {
     assert_eq!(task_hash("abc"), 0xba78_16bf_8f01_cfea);
@@ -240,7 +241,8 @@ fn backends_run_and_answer() {
     assert_eq!(built.tables.services[0].backends, [address(3), address(5)]);
     let nodes: Vec<u32> = built.tables.nodes.iter().map(|node| node.index).collect();
     assert_eq!(nodes, [1, 2, 3]);
-    // An endpoint that gets no new connections stays in the table, so that its existing connections keep working.
+    // An endpoint that gets no new connections stays in the table, so that its existing connections keep
+    // working.
     let reachable: Vec<IpAddr> = built
         .tables
         .endpoints
@@ -340,7 +342,8 @@ fn what_cannot_be_done_is_said() {
 }
 
 proptest! {
-    /// A backend is never draining, never on a dead node, and always connected if it is local. No address appears twice in a network.
+    /// A backend is never draining, never on a dead node, and always connected if it is local. No address
+    /// appears twice in a network.
     #[test]
     fn backends_can_answer(
         tasks in proptest::collection::vec((3u8..250, 1u32..6, any::<bool>()), 0..40),

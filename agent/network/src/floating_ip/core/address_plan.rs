@@ -1,6 +1,6 @@
-//! Plans the changes to this node's interfaces: which floating IPs and routes to add or remove, and in which order. The routes
-//! lead to the addresses' subnets. `floating_ip/io/interfaces.rs` makes the changes, and sets how long an address stays after the agent
-//! dies.
+//! Plans the changes to this node's interfaces: which floating IPs and routes to add or remove, and in which
+//! order. The routes lead to the addresses' subnets. `floating_ip/io/interfaces.rs` makes the changes, and
+//! sets how long an address stays after the agent dies.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,7 +26,8 @@ pub enum Change {
     RemoveRoute(u32, IpNet),
 }
 
-/// Plans the changes that give this node exactly the addresses of `held` (lease indexes). Existing addresses are renewed. They expire otherwise, so that a dead agent's address does not stay.
+/// Plans the changes that give this node exactly the addresses of `held` (lease indexes). Existing addresses
+/// are renewed. They expire otherwise, so that a dead agent's address does not stay.
 pub fn plan_changes(placements: &Placements, held: &BTreeSet<u32>, installed: &Installed) -> Vec<Change> {
     let mut desired = Installed::default();
     for (index, placement) in placements {

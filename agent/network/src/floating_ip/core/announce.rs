@@ -1,5 +1,5 @@
-//! Schedules the announcements that a node sends after it takes over a floating IP. Also encodes ARP packets (RFC 826),
-//! including the request that tests a router, and neighbour advertisements (RFC 4861).
+//! Schedules the announcements that a node sends after it takes over a floating IP. Also encodes ARP packets
+//! (RFC 826), including the request that tests a router, and neighbour advertisements (RFC 4861).
 //! `floating_ip/io/probe_sink.rs` and `floating_ip/io/router_check.rs` send the packets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -83,7 +83,8 @@ fn checksum(bytes: &[u8]) -> u16 {
     })
 }
 
-/// Builds a gratuitous ARP in both forms: some receivers update their cache on a request, some on a reply (RFC 5944, 4.6).
+/// Builds a gratuitous ARP in both forms: some receivers update their cache on a request, some on a reply
+/// (RFC 5944, 4.6).
 fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> [[u8; ARP_FRAME_LEN]; 2] {
     [
         frame(BROADCAST, REQUEST, (mac, address), (ZERO_MAC, address)),

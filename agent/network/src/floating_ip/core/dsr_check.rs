@@ -1,9 +1,10 @@
-//! Decides whether published ports can use direct server return (mode `dsr`). In that mode a node sends packets with another node's
-//! source address, so the network must let these packets pass. Sets how often the network is tested, and how long test packets must be
-//! missing before `dsr` counts as broken. `floating_ip/io/dsr_check.rs` sends the test packets.
+//! Decides whether published ports can use direct server return (mode `dsr`). In that mode a node sends
+//! packets with another node's source address, so the network must let these packets pass. Sets how often the
+//! network is tested, and how long test packets must be missing before `dsr` counts as broken.
+//! `floating_ip/io/dsr_check.rs` sends the test packets.
 //!
-//! Nodes send each other UDP datagrams (RFC 768, RFC 791) with a foreign source address. If a node's probes arrive but its datagrams
-//! do not, the receiver concludes that the network drops such datagrams.
+//! Nodes send each other UDP datagrams (RFC 768, RFC 791) with a foreign source address. If a node's probes
+//! arrive but its datagrams do not, the receiver concludes that the network drops such datagrams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -35,7 +36,8 @@ pub fn build_packet(
     port: u16,
 ) -> [u8; PACKET_LEN] {
     let mut packet = [0; PACKET_LEN];
-    // The kernel fills in the total length, the id and the checksum (raw(7)); the UDP checksum may be left out.
+    // The kernel fills in the total length, the id and the checksum (raw(7)); the UDP checksum may be left
+    // out.
     packet[0] = 0x45;
     packet[8] = TTL;
     packet[9] = UDP_PROTOCOL;
@@ -80,7 +82,8 @@ impl DsrDetector {
         self.last_received.insert(node, now);
     }
 
-    /// Returns the verdict, and the nodes whose datagrams are missing. `responsive` has the nodes that respond to probes.
+    /// Returns the verdict, and the nodes whose datagrams are missing. `responsive` has the nodes that
+    /// respond to probes.
     pub fn evaluate(&mut self, responsive: &BTreeSet<u32>, now: Duration) -> (Dsr, BTreeSet<u32>) {
         self.responsive_since.retain(|node, _| responsive.contains(node));
         self.last_received.retain(|node, _| responsive.contains(node));

@@ -1,5 +1,5 @@
-//! Lists this node's tasks that other nodes must stop using at once, without waiting for a manager. These are the tasks that have
-//! ended or failed their health check. When the host shuts down, all tasks are listed.
+//! Lists this node's tasks that other nodes must stop using at once, without waiting for a manager. These are
+//! the tasks that have ended or failed their health check. When the host shuts down, all tasks are listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,9 @@ use skep_model::{Assignments, TaskState, TaskStatus};
 
 use crate::core::tables::task_hash;
 
-/// Returns the hashes of those tasks. The managers remove a task from the assignments once they know that it has ended. Tasks that are being stopped count too, because packets of their connections are sent to them until they are gone.
+/// Returns the hashes of those tasks. The managers remove a task from the assignments once they know that it
+/// has ended. Tasks that are being stopped count too, because packets of their connections are sent to them
+/// until they are gone.
 pub fn ended_task_hashes(
     items: &Assignments,
     statuses: &BTreeMap<String, TaskStatus>,

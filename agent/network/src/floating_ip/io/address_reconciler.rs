@@ -1,4 +1,6 @@
-//! Does the slow part of holding floating IPs: keeps them on this node's interfaces, renews them regularly, and logs each addition and removal. Also clears the dead-node marks that a previous agent process left in the kernel.
+//! Does the slow part of holding floating IPs: keeps them on this node's interfaces, renews them regularly,
+//! and logs each addition and removal. Also clears the dead-node marks that a previous agent process left in
+//! the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -174,7 +176,8 @@ impl Worker {
         result
     }
 
-    /// A dead-node mark in the kernel outlives the agent. Clears it once the node responds, and keeps it if our own probes also find the node dead.
+    /// A dead-node mark in the kernel outlives the agent. Clears it once the node responds, and keeps it if
+    /// our own probes also find the node dead.
     fn clear_stale_marks(&mut self) {
         let rtt = self.sources.rtt.borrow_and_update().clone();
         let alive = self.sources.alive.borrow().clone();

@@ -1,5 +1,5 @@
-//! Keeps a host route in a separate routing table for each global IPv4 address on `lo`. A BGP daemon exports that table. No routing
-//! rule refers to the table, so its routes affect no packet.
+//! Keeps a host route in a separate routing table for each global IPv4 address on `lo`. A BGP daemon exports
+//! that table. No routing rule refers to the table, so its routes affect no packet.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};

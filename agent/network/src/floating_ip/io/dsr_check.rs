@@ -1,8 +1,9 @@
-//! Tests mode `dsr` by exchanging datagrams that have another node's source address. Contains the warning "packets with another node's
-//! source address ... do not arrive". `floating_ip/core/dsr_check.rs` decides when the datagrams count as dropped.
+//! Tests mode `dsr` by exchanging datagrams that have another node's source address. Contains the warning
+//! "packets with another node's source address ... do not arrive". `floating_ip/core/dsr_check.rs` decides
+//! when the datagrams count as dropped.
 //!
-//! The test must show only whether the network drops these datagrams, but the node's own network stack might drop them, too
-//! (rp_filter). So the data plane takes them off the uplink before the stack sees them.
+//! The test must show only whether the network drops these datagrams, but the node's own network stack might
+//! drop them, too (rp_filter). So the data plane takes them off the uplink before the stack sees them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -135,7 +136,8 @@ fn peers(items: &Assignments) -> impl Iterator<Item = (u32, Ipv4Addr)> {
         })
 }
 
-/// Picks a third node's address as the source. A two-node swarm has none, so the caller uses the receiver's address.
+/// Picks a third node's address as the source. A two-node swarm has none, so the caller uses the receiver's
+/// address.
 fn spoofed_source(items: &Assignments, own: u32, to: u32) -> Option<Ipv4Addr> {
     let mut others = peers(items).filter(|&(node, _)| node != own && node != to);
     others.next().map(|(_, address)| address)

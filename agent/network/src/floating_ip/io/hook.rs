@@ -1,5 +1,5 @@
-//! Runs the `--ingress-hook`, which talks to the API of a cloud provider. `provider.rs` decides when. `docs/reference/floating-ip-hooks.md` describes the
-//! protocol.
+//! Runs the `--ingress-hook`, which talks to the API of a cloud provider. `provider.rs` decides when.
+//! `docs/reference/floating-ip-hooks.md` describes the protocol.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -37,7 +37,8 @@ pub enum HookError {
     Output(String),
 }
 
-/// The two operations of a provider's API. Dropping a future cancels the call, but the provider may still carry it out.
+/// The two operations of a provider's API. Dropping a future cancels the call, but the provider may still
+/// carry it out.
 #[async_trait]
 pub trait Provider: Send + Sync {
     async fn locate(&self, address: IpAddr) -> Result<Location, HookError>;
@@ -104,7 +105,8 @@ fn last_line(output: &[u8]) -> String {
     line.chars().take(ProviderStatus::MAX_DETAIL).collect()
 }
 
-/// Kills a hook and its children on drop. A surviving child could assign the address after the lease has ended.
+/// Kills a hook and its children on drop. A surviving child could assign the address after the lease has
+/// ended.
 struct ProcessGroup(Option<u32>);
 
 impl ProcessGroup {
@@ -134,8 +136,8 @@ mod tests {
 
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
-    /// Writes the script from a child process. Children of parallel tests could inherit a file that this process has open for
-    /// writing, and the script would then fail with `Text file busy`.
+    /// Writes the script from a child process. Children of parallel tests could inherit a file that this
+    /// process has open for writing, and the script would then fail with `Text file busy`.
     fn script(directory: &Path, text: &str) -> Hook {
         let path = directory.join("hook");
         let write = "printf '#!/bin/sh\\n%s' \"$1\" > \"$0\" && chmod 755 \"$0\"";

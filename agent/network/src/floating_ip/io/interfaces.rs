@@ -1,5 +1,5 @@
-//! Adds and removes floating IPs and routes through rtnetlink. Sets the metric of the routes, and how long an address stays after
-//! the agent dies. `floating_ip/core/address_plan.rs` decides which changes to make.
+//! Adds and removes floating IPs and routes through rtnetlink. Sets the metric of the routes, and how long an
+//! address stays after the agent dies. `floating_ip/core/address_plan.rs` decides which changes to make.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -127,7 +127,9 @@ impl Interfaces {
     }
 }
 
-/// Uses a host prefix instead of the subnet's, so that the address is never the subnet's primary address. Removing a primary address would also remove the node's own addresses (net/ipv4/devinet.c, __inet_del_ifa).
+/// Uses a host prefix instead of the subnet's, so that the address is never the subnet's primary address.
+/// Removing a primary address would also remove the node's own addresses (net/ipv4/devinet.c,
+/// __inet_del_ifa).
 fn address_message(ifindex: u32, address: IpAddr) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = match address {
@@ -140,7 +142,8 @@ fn address_message(ifindex: u32, address: IpAddr) -> AddressMessage {
     life.ifa_valid = ADDRESS_LIFETIME_S;
     // Deprecated from the start, so that the node's own connections do not use it as their source.
     life.ifa_preferred = 0;
-    // Duplicate address detection would delay a takeover, and fail while the previous active node still has the address.
+    // Duplicate address detection would delay a takeover, and fail while the previous active node still has
+    // the address.
     let mut flags = AddressFlags::Noprefixroute;
     flags.set(AddressFlags::Nodad, address.is_ipv6());
     message.attributes = vec![

@@ -1,9 +1,10 @@
-//! Reacts at once when another node dies or this node takes over a floating IP: updates the kernel's maps and sends ARP. Also
-//! decides whether this node may hold an address. For that, the interface needs a carrier. In a two-node swarm, the router must also
-//! have answered recently.
+//! Reacts at once when another node dies or this node takes over a floating IP: updates the kernel's maps and
+//! sends ARP. Also decides whether this node may hold an address. For that, the interface needs a carrier. In
+//! a two-node swarm, the router must also have answered recently.
 //!
-//! This code runs on the probe thread, so it must never block. Each map update is one system call, and the raw socket drops packets
-//! that it cannot send. Errors are queued for the log of `address_reconciler.rs`, and are dropped if the queue is full.
+//! This code runs on the probe thread, so it must never block. Each map update is one system call, and the
+//! raw socket drops packets that it cannot send. Errors are queued for the log of `address_reconciler.rs`,
+//! and are dropped if the queue is full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -71,7 +72,8 @@ impl Sink for NodeSink {
     fn lease(&mut self, index: u32, held: &Held, own_until_ns: Option<u64>) {
         let local_ingress = self.local_ingress.borrow().clone();
         let Some(placement) = local_ingress.placements.get(&index) else {
-            // The managers have removed the address, and the address reconciler has removed it from the kernel's map.
+            // The managers have removed the address, and the address reconciler has removed it from the
+            // kernel's map.
             self.end_lease(index);
             self.announced.remove(&index);
             return;

@@ -1,4 +1,6 @@
-//! Reconciles floating IPs with the cloud provider. The active node of an address queries where the provider routes it, assigns it if needed, verifies the result, and retries with backoff. This file sets the intervals. `hook.rs` makes the calls.
+//! Reconciles floating IPs with the cloud provider. The active node of an address queries where the provider
+//! routes it, assigns it if needed, verifies the result, and retries with backoff. This file sets the
+//! intervals. `hook.rs` makes the calls.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +18,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::floating_ip::io::hook::{HookError, Location, Provider};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-/// Delays between the checks after an accepted request, in seconds. The request counts as failed after the last check.
+/// Delays between the checks after an accepted request, in seconds. The request counts as failed after the
+/// last check.
 const VERIFY_DELAYS_S: [u64; 5] = [0, 1, 2, 3, 4];
 /// A request of the previous active node may still take effect during this time after a move.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
@@ -61,7 +64,8 @@ struct Running {
     _task: AbortOnDropHandle<()>,
 }
 
-/// Runs a task for each lease, so that a slow call delays no other address. The end of a lease cancels its call.
+/// Runs a task for each lease, so that a slow call delays no other address. The end of a lease cancels its
+/// call.
 pub async fn run(provider: Arc<dyn Provider>, mut leases: watch::Receiver<Leases>, outputs: Outputs) {
     let mut running: BTreeMap<u32, Running> = BTreeMap::new();
     let (reports, mut reported) = mpsc::channel(1);
@@ -149,7 +153,8 @@ impl Reconciler {
             backoff.reset();
             self.report(ProviderState::Assigned, "").await;
             if Instant::now() < settles_at {
-                // The interval grows, so that a conflict with another controller does not exhaust the rate limit.
+                // The interval grows, so that a conflict with another controller does not exhaust the rate
+                // limit.
                 sleep(CHECK_INTERVAL.min(SETTLE_INTERVAL * recent_moves.max(1))).await;
             } else {
                 recent_moves = 0;
@@ -180,7 +185,8 @@ impl Reconciler {
         Err(Error::NotMoved)
     }
 
-    /// Returns the provider once the lease is valid. After a pause of the process, a lease may have expired without any event.
+    /// Returns the provider once the lease is valid. After a pause of the process, a lease may have expired
+    /// without any event.
     async fn leased(&mut self) -> &dyn Provider {
         let index = self.index;
         let is_valid = |leases: &Leases| {

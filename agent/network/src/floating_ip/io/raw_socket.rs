@@ -1,4 +1,5 @@
-//! Raw sockets that send and receive ARP packets for floating IPs. `floating_ip/core/announce.rs` builds and schedules the packets.
+//! Raw sockets that send and receive ARP packets for floating IPs. `floating_ip/core/announce.rs` builds and
+//! schedules the packets.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,6 +1,6 @@
-//! Builds the configuration (the *feed*) for this node's gateway. The feed lists the services that have routes, with their reachable
-//! tasks. If a label contains a host name, the feed has that host's addresses. The feed also says why a service is unreachable, for
-//! example "is on no overlay network".
+//! Builds the configuration (the *feed*) for this node's gateway. The feed lists the services that have
+//! routes, with their reachable tasks. If a label contains a host name, the feed has that host's addresses.
+//! The feed also says why a service is unreachable, for example "is on no overlay network".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,7 +11,8 @@ use skep_orchestrator::gateway::no_network_error;
 
 use crate::core::records::ConnectedEndpoint;
 
-/// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `items`, unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.
+/// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `items`,
+/// unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.
 pub fn build_config(items: &Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Option<Feed> {
     let gateway = items.gateways.values().next()?;
     let reach = Reachability {

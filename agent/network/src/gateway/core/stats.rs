@@ -1,5 +1,5 @@
-//! Sums the counters of this node's gateway for `skep gateway stats` and Prometheus. Gateway processes come and go, so each process
-//! sends only its increments. Nothing is lost or counted twice.
+//! Sums the counters of this node's gateway for `skep gateway stats` and Prometheus. Gateway processes come
+//! and go, so each process sends only its increments. Nothing is lost or counted twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,7 +13,8 @@ mod metrics;
 const WINDOW: Duration = Duration::from_secs(60);
 /// The window advances in steps of this length.
 const WINDOW_STEP: Duration = Duration::from_secs(5);
-/// Max number of tracked routers. At the limit, routers without a request in the window are evicted. If that is not enough, new routers are not counted.
+/// Max number of tracked routers. At the limit, routers without a request in the window are evicted. If that
+/// is not enough, new routers are not counted.
 const MAX_ROUTERS: usize = 10_000;
 
 /// The gateway's request statistics since the agent started.
@@ -111,7 +112,8 @@ fn row(router: &RouterKey, all: &Counts, minute: &Counts) -> Row {
     }
 }
 
-/// Estimates a quantile in seconds, like Prometheus's `histogram_quantile`: durations are assumed to be spread evenly within a bucket, and are capped at the last bound.
+/// Estimates a quantile in seconds, like Prometheus's `histogram_quantile`: durations are assumed to be
+/// spread evenly within a bucket, and are capped at the last bound.
 fn quantile(counts: &Counts, share: f64) -> Option<f64> {
     let total = sum(&counts.durations);
     let rank = share * total as f64;

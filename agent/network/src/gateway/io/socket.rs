@@ -1,6 +1,6 @@
-//! Serves the socket through which the gateway's processes get their configuration (the *feed*). The whole feed is sent on connect and
-//! after each change, as length-prefixed JSON. The gateway acknowledges each applied message with one line, and sends its counters in
-//! further lines.
+//! Serves the socket through which the gateway's processes get their configuration (the *feed*). The whole
+//! feed is sent on connect and after each change, as length-prefixed JSON. The gateway acknowledges each
+//! applied message with one line, and sends its counters in further lines.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;

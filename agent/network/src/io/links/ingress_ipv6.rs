@@ -1,4 +1,5 @@
-//! Adds and removes the IPv6 address and default route on a running container's interface to the ingress network.
+//! Adds and removes the IPv6 address and default route on a running container's interface to the ingress
+//! network.
 
 use std::net::{IpAddr, Ipv6Addr};
 

@@ -1,5 +1,5 @@
-//! Reads interfaces, addresses and routes from the kernel's rtnetlink messages, and distinguishes floating IPs from the
-//! node's own addresses. `core/links.rs` uses the results.
+//! Reads interfaces, addresses and routes from the kernel's rtnetlink messages, and distinguishes floating
+//! IPs from the node's own addresses. `core/links.rs` uses the results.
 
 use std::net::Ipv4Addr;
 
@@ -15,8 +15,8 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, Ro
 use crate::core::constants::ROUTE_PROTOCOL;
 use crate::core::links::{Link, LinkLayer, Route, Snapshot, Vxlan};
 
-/// Reads an address and its prefix. Prefers IFA_LOCAL, because IFA_ADDRESS may be the address of a point-to-point peer. Falls back to
-/// IFA_ADDRESS, because IPv6 may omit IFA_LOCAL.
+/// Reads an address and its prefix. Prefers IFA_LOCAL, because IFA_ADDRESS may be the address of a
+/// point-to-point peer. Falls back to IFA_ADDRESS, because IPv6 may omit IFA_LOCAL.
 pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
     let local = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(address) => Some(*address),
@@ -35,7 +35,8 @@ pub fn is_floating_ip(message: &AddressMessage) -> bool {
     message.attributes.contains(&ours)
 }
 
-/// Adds an IPv4 route to the snapshot, if it is a default route, one of Skep's, or a local route to a single address.
+/// Adds an IPv4 route to the snapshot, if it is a default route, one of Skep's, or a local route to a single
+/// address.
 pub fn read_route(route: &RouteMessage, snapshot: &mut Snapshot) {
     let header = &route.header;
     if header.destination_prefix_length == 0 && header.kind == RouteType::Unicast {
@@ -77,7 +78,8 @@ pub fn read_route(route: &RouteMessage, snapshot: &mut Snapshot) {
 /// Adds an IPv6 route to the snapshot, if it is a default route or one of Skep's.
 pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
     let header = &route.header;
-    // A kernel without IPv6 responds with the routes of all other families (net/core/rtnetlink.c, rtnl_dump_all).
+    // A kernel without IPv6 responds with the routes of all other families (net/core/rtnetlink.c,
+    // rtnl_dump_all).
     if header.address_family != AddressFamily::Inet6 {
         return;
     }

@@ -1,5 +1,6 @@
-//! Restores the routes, neighbours and settings of Skep's interfaces. The kernel deletes a route together with its preferred source
-//! address, and all routes and neighbours of an interface that goes down. Network managers delete routes that they do not know.
+//! Restores the routes, neighbours and settings of Skep's interfaces. The kernel deletes a route together
+//! with its preferred source address, and all routes and neighbours of an interface that goes down. Network
+//! managers delete routes that they do not know.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -28,8 +29,8 @@ const MESH_PREFIXES: [Ipv4Net; 2] = [
 ];
 
 impl Links {
-    /// Routes the node's own connections to published ports into the interface `host`. They get `source` as their address, and so need
-    /// no translation.
+    /// Routes the node's own connections to published ports into the interface `host`. They get `source` as
+    /// their address, and so need no translation.
     ///
     /// # Errors
     /// When the kernel refuses a change.
@@ -53,7 +54,9 @@ impl Links {
         Ok(())
     }
 
-    /// Reconfigures the host ends of veths that differ from what [`Links::plug`] created. Returns the errors. Changes of neighbours and sysctls cause no event and are slow to detect, so only a `full` check covers them.
+    /// Reconfigures the host ends of veths that differ from what [`Links::plug`] created. Returns the errors.
+    /// Changes of neighbours and sysctls cause no event and are slow to detect, so only a `full` check covers
+    /// them.
     pub async fn repair_endpoints(
         &self,
         snapshot: &Snapshot,
@@ -97,7 +100,8 @@ impl Links {
         errors
     }
 
-    /// Brings the host end of a veth up, with Skep's interface group, and a route and a neighbour entry for the container.
+    /// Brings the host end of a veth up, with Skep's interface group, and a route and a neighbour entry for
+    /// the container.
     pub(super) async fn configure_endpoint(
         &self,
         name: &str,

@@ -1,6 +1,8 @@
-//! Creates the VXLAN device and the kernel WireGuard devices of encrypted networks, when `agent/network/src/tunnel.rs` needs them.
+//! Creates the VXLAN device and the kernel WireGuard devices of encrypted networks, when
+//! `agent/network/src/tunnel.rs` needs them.
 //!
-//! The VXLAN device's socket is in a network namespace that has only the WireGuard devices, so packets have no other way in or out.
+//! The VXLAN device's socket is in a network namespace that has only the WireGuard devices, so packets have
+//! no other way in or out.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -17,8 +19,8 @@ use crate::io::namespace::Namespace;
 const TUNNEL_PREFIX_LEN: u8 = 4;
 
 impl Links {
-    /// Makes the VXLAN device of encrypted networks in the tunnel's namespace (`inside`), and moves it to the node's namespace. Does
-    /// nothing if the device exists.
+    /// Makes the VXLAN device of encrypted networks in the tunnel's namespace (`inside`), and moves it to the
+    /// node's namespace. Does nothing if the device exists.
     pub(super) async fn ensure_tunnel(&self, inside: &Links, port: u16) -> Result<(), LinkError> {
         if self.find_by_name(TUNNEL_NAME).await?.is_some() {
             return Ok(());
@@ -33,8 +35,8 @@ impl Links {
         inside.set("move", TUNNEL_NAME, change.build()).await
     }
 
-    /// Makes a kernel WireGuard device in the namespace `inside`. The device's encrypted packets use the routes of the node's
-    /// namespace, because the device is created from the node's namespace.
+    /// Makes a kernel WireGuard device in the namespace `inside`. The device's encrypted packets use the
+    /// routes of the node's namespace, because the device is created from the node's namespace.
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -58,7 +60,8 @@ impl Links {
         self.set("set up", name, up).await
     }
 
-    /// Routes all tunnel addresses through the named WireGuard device. `self` must be connected to the tunnel's namespace.
+    /// Routes all tunnel addresses through the named WireGuard device. `self` must be connected to the
+    /// tunnel's namespace.
     ///
     /// # Errors
     /// When the kernel refuses.

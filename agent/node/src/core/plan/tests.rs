@@ -1,5 +1,5 @@
-//! Tests the planner with a simulated Docker Engine. The planner must converge from any state, even if it is interrupted after any
-//! action.
+//! Tests the planner with a simulated Docker Engine. The planner must converge from any state, even if it is
+//! interrupted after any action.
 
 use std::sync::Arc;
 
@@ -283,7 +283,8 @@ proptest! {
 }
 
 proptest! {
-    /// The stop signal is sent once the task has left the tables and its last client has disconnected, or when the drain time expires.
+    /// The stop signal is sent once the task has left the tables and its last client has disconnected, or
+    /// when the drain time expires.
     #[test]
     fn a_stop_waits_for_the_clients(connected in 0u64..9000, drain_time in 0u64..9000, released in any::<bool>()) {
         let mut engine = Engine { now: 1000, connected, ..Engine::default() };

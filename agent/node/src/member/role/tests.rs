@@ -1,4 +1,5 @@
-//! Tests certificate renewal, also with wrong clocks, and a demotion. The tests run complete managers on the simulated kernel.
+//! Tests certificate renewal, also with wrong clocks, and a demotion. The tests run complete managers on the
+//! simulated kernel.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -103,7 +104,8 @@ async fn second(directory: &Path, listen: SocketAddr, first: &RunningManager) ->
     joined.unwrap().running.unwrap()
 }
 
-/// Runs two managers. The second one's clock is `ahead_days` ahead, and its disk rejects all writes for a while.
+/// Runs two managers. The second one's clock is `ahead_days` ahead, and its disk rejects all writes for a
+/// while.
 async fn outlive_their_first_certificates(ahead_days: i64) {
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let addresses = [(); 2].map(|()| free_address());

@@ -1,4 +1,5 @@
-//! Tests creates and starts that lose their response, hit a name conflict, or race with a withdrawal or a shutdown.
+//! Tests creates and starts that lose their response, hit a name conflict, or race with a withdrawal or a
+//! shutdown.
 
 use super::*;
 

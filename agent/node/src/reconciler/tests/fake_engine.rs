@@ -1,5 +1,6 @@
-//! A scripted Docker Engine on a Unix socket. A test can let the requests for one container hang or fail, or end the event stream.
-//! The Engine has every image except [`MISSING_IMAGE`], and its registry refuses every pull.
+//! A scripted Docker Engine on a Unix socket. A test can let the requests for one container hang or fail, or
+//! end the event stream. The Engine has every image except [`MISSING_IMAGE`], and its registry refuses every
+//! pull.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -1,4 +1,5 @@
-//! Saves what a commit overwrites or removes, and decides when earlier states are dropped: after a day, or when the disk gets full.
+//! Saves what a commit overwrites or removes, and decides when earlier states are dropped: after a day, or
+//! when the disk gets full.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,7 +22,8 @@ const FRAME_OVERHEAD: u64 = 64;
 
 pub struct History<'a> {
     layout: &'a Layout,
-    /// The oldest state's number and [`HistoryEntry::ended_secs`], cached so that each check does not have to read them.
+    /// The oldest state's number and [`HistoryEntry::ended_secs`], cached so that each check does not have to
+    /// read them.
     oldest: Option<(u64, u64)>,
 }
 
@@ -30,7 +32,8 @@ impl<'a> History<'a> {
         Self { layout, oldest: None }
     }
 
-    /// The disk space that [`Self::add`] needs for the undo journal. It saves no holes, and nothing beyond a file's old size.
+    /// The disk space that [`Self::add`] needs for the undo journal. It saves no holes, and nothing beyond a
+    /// file's old size.
     pub fn undo_bytes(&self, old: &Index, overwritten: &BTreeMap<Id, Vec<Range<u64>>>) -> Result<u64, Error> {
         let mut bytes = 0;
         for (id, ranges) in overwritten {
@@ -47,7 +50,8 @@ impl<'a> History<'a> {
         Ok(bytes)
     }
 
-    /// Saves the undo information from `new` back to the head's state, whose files must still be unchanged. Returns the disk space that this takes.
+    /// Saves the undo information from `new` back to the head's state, whose files must still be unchanged.
+    /// Returns the disk space that this takes.
     pub fn add(
         &self,
         head: &Head,
@@ -133,7 +137,8 @@ impl<'a> History<'a> {
             true => self.layout.history_entry(head.oldest)?.at,
             false => head.status.changed_at,
         };
-        // Write the head first, so that it never refers to a state whose files are gone. Only on a completely full disk is space freed before that.
+        // Write the head first, so that it never refers to a state whose files are gone. Only on a completely
+        // full disk is space freed before that.
         let undo = self.layout.numbered("undo", number);
         match self.layout.write_head(head) {
             Err(Error::DiskFull { .. }) => remove(&undo).and_then(|()| self.layout.write_head(head))?,
@@ -146,7 +151,8 @@ impl<'a> History<'a> {
     }
 }
 
-/// The bytes that a run of data takes in a journal: a frame for each span, and one for the hole before the run.
+/// The bytes that a run of data takes in a journal: a frame for each span, and one for the hole before the
+/// run.
 fn journal_bytes(run: &Range<u64>) -> u64 {
     let length = run.end - run.start;
     length + FRAME_OVERHEAD * (length.div_ceil(SPAN_SIZE) + 1)

@@ -1,4 +1,5 @@
-//! Recovers a standby copy before a session uses it: finishes a commit that a crash interrupted, and removes files that no state needs.
+//! Recovers a standby copy before a session uses it: finishes a commit that a crash interrupted, and removes
+//! files that no state needs.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -17,7 +18,8 @@ use crate::receiver::apply::Target;
 use crate::replication::journal::replay;
 use crate::replication::layout::{Head, Layout, file_error, remove};
 
-/// Replays the redo journal of the head's state, if that has not been done yet. `target` is the `files/` directory.
+/// Replays the redo journal of the head's state, if that has not been done yet. `target` is the `files/`
+/// directory.
 pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) -> Result<(), Error> {
     let path = layout.numbered("redo", head.number);
     if if_found(fs::metadata(&path))
@@ -32,7 +34,8 @@ pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) ->
     Ok(())
 }
 
-/// Returns the newest state, and ensures that `files/` has its contents. The caller must have locked the copy.
+/// Returns the newest state, and ensures that `files/` has its contents. The caller must have locked the
+/// copy.
 pub fn prepare_for_reading(layout: &Layout, check_cancelled: CancelCheck) -> Result<(Head, Index), Error> {
     let head = layout.head()?;
     let index = layout.index(&head)?;
@@ -46,7 +49,8 @@ pub fn prepare_for_reading(layout: &Layout, check_cancelled: CancelCheck) -> Res
     Ok((head, index))
 }
 
-/// Prepares the copy for a session with its source. A damaged copy is reset, because the source has all the data.
+/// Prepares the copy for a session with its source. A damaged copy is reset, because the source has all the
+/// data.
 pub fn prepare_for_writing(layout: &Layout, check_cancelled: CancelCheck) -> Result<(), Error> {
     disk::create_dir_all(&layout.files()).map_err(file_error("create", &layout.files()))?;
     match check(layout, check_cancelled) {
@@ -93,7 +97,8 @@ fn check(layout: &Layout, check_cancelled: CancelCheck) -> Result<(), Error> {
     })
 }
 
-/// Drops the damaged part of the history. A state can only be restored through all later ones, so all states before a damaged one are dropped too.
+/// Drops the damaged part of the history. A state can only be restored through all later ones, so all states
+/// before a damaged one are dropped too.
 fn drop_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
     let mut kept = Head {
         oldest: head.number,
@@ -119,7 +124,8 @@ fn drop_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
 fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> Result<(), Error> {
     let found = if_found(fs::metadata(&path)).map_err(file_error("look at", &path))?;
     match found.filter(|found| found.len() == size) {
-        // `unpack` has hard-linked the file into a volume, whose data must not change. Replace the link with a copy.
+        // `unpack` has hard-linked the file into a volume, whose data must not change. Replace the link with
+        // a copy.
         Some(found) if found.nlink() > 1 => {
             let draft = layout.0.join("draft");
             let copied = duplicate(&path, &draft).and_then(|file| file.sync_all());
@@ -132,7 +138,8 @@ fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> R
             "{} is missing or has a wrong size",
             path.display()
         ))),
-        // An incomplete first copy is never synced, so files may be missing. The session compares the contents anyway.
+        // An incomplete first copy is never synced, so files may be missing. The session compares the
+        // contents anyway.
         None => {
             let file = File::options()
                 .write(true)
@@ -152,7 +159,8 @@ pub fn duplicate(from: &Path, to: &Path) -> io::Result<File> {
     Ok(copy)
 }
 
-/// Copies a file's contents into an empty file. Holes are preserved, and the kernel shares blocks where the file system supports that.
+/// Copies a file's contents into an empty file. Holes are preserved, and the kernel shares blocks where the
+/// file system supports that.
 pub fn copy_contents(from: &Path, mut copy: &File) -> io::Result<()> {
     let mut original = &File::open(from)?;
     let size = original.metadata()?.len();

@@ -1,6 +1,8 @@
 //! The watchdog's side of one lease: decides until when the tasks may run.
 //!
-//! A renewal counts from the moment when it was *sent*, and expires well before the failover delay ends. The witness measures that delay from the moment when the renewal *arrived*. So the tasks are frozen before that witness may vote, however late packets are.
+//! A renewal counts from the moment when it was *sent*, and expires well before the failover delay ends. The
+//! witness measures that delay from the moment when the renewal *arrived*. So the tasks are frozen before
+//! that witness may vote, however late packets are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,15 +18,16 @@ const FREEZE_MARGIN: Duration = Duration::from_secs(10);
 pub enum Verdict {
     Run,
     Freeze,
-    /// A standby has taken over. The tasks must not even shut down gracefully, because clients could reach them meanwhile.
+    /// A standby has taken over. The tasks must not even shut down gracefully, because clients could reach
+    /// them meanwhile.
     Kill,
 }
 
 pub struct LeaseClient {
     item: LeaseAssignment,
     run_id: u64,
-    /// The newest epoch that the witnesses have granted, in this or an earlier run. Before the first, the tasks run without a lease,
-    /// and no vote counts.
+    /// The newest epoch that the witnesses have granted, in this or an earlier run. Before the first, the
+    /// tasks run without a lease, and no vote counts.
     armed: Option<u64>,
     /// For each witness, the send time of the newest renewal that it has granted in this epoch.
     grants: BTreeMap<String, Duration>,

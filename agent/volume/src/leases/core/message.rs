@@ -1,4 +1,5 @@
-//! The UDP packets of a lease: a message, followed by its HMAC-SHA256 with the witness's key. Never reuse a tag.
+//! The UDP packets of a lease: a message, followed by its HMAC-SHA256 with the witness's key. Never reuse a
+//! tag.
 
 use prost::{Enumeration, Message as _};
 use ring::hmac;

@@ -1,6 +1,9 @@
-//! Simulates one lease with the managers' real rules. The faults are one-way partitions, late packets, pauses, restarts, clock jumps and drift, managers that are wrong about which nodes are down, and changes of the failover delay and of the witnesses.
+//! Simulates one lease with the managers' real rules. The faults are one-way partitions, late packets,
+//! pauses, restarts, clock jumps and drift, managers that are wrong about which nodes are down, and changes
+//! of the failover delay and of the witnesses.
 //!
-//! The invariant: while a standby may be taking over, the tasks on the source do not run. The only exception is a machine whose clock stopped during a pause. It may run until its witnesses respond.
+//! The invariant: while a standby may be taking over, the tasks on the source do not run. The only exception
+//! is a machine whose clock stopped during a pause. It may run until its witnesses respond.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -64,7 +67,8 @@ struct Sim {
     cuts: BTreeSet<(usize, usize)>,
     posts: BTreeMap<(usize, u64), Delivery>,
     client: Option<LeaseClient>,
-    /// The source's clock has stopped, and the source has not yet been in contact with all witnesses for a second since then.
+    /// The source's clock has stopped, and the source has not yet been in contact with all witnesses for a
+    /// second since then.
     excuse: Option<usize>,
     is_calm: bool,
 }

@@ -9,9 +9,11 @@ use super::message::{Kind, Message};
 
 pub struct Witness {
     id: String,
-    /// When each lease was last granted. A witness that has just started must assume that it has just granted all of them.
+    /// When each lease was last granted. A witness that has just started must assume that it has just granted
+    /// all of them.
     granted_at: BTreeMap<String, Duration>,
-    /// For each lease, the newest epoch that this witness has voted against. The caller must store this before reporting a vote to the managers.
+    /// For each lease, the newest epoch that this witness has voted against. The caller must store this
+    /// before reporting a vote to the managers.
     pub votes: BTreeMap<String, u64>,
 }
 
@@ -42,7 +44,8 @@ impl Witness {
         })
     }
 
-    /// Votes if the managers request it and the lease was not granted for the whole failover delay. Also refuses a lease that is lost.
+    /// Votes if the managers request it and the lease was not granted for the whole failover delay. Also
+    /// refuses a lease that is lost.
     pub fn vote_if_due(&mut self, item: &LeaseAssignment, now: Duration) {
         let granted_at = *self.granted_at.entry(item.terms.id.clone()).or_insert(now);
         let is_silent =

@@ -1,4 +1,5 @@
-//! Tests how `local/store.rs` installs copies and retains data, with real directories. Each step is interrupted at every Docker request, and is then repeated or undone.
+//! Tests how `local/store.rs` installs copies and retains data, with real directories. Each step is
+//! interrupted at every Docker request, and is then repeated or undone.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,6 @@
-//! Builds the swarm's JSON for `GET /swarm` and `docker info`. It has the settings, default address pools, subnet size, data path port
-//! and root certificate (`TLSInfo`). `control/model/src/cluster.rs` defines the settings and their defaults.
+//! Builds the swarm's JSON for `GET /swarm` and `docker info`. It has the settings, default address pools,
+//! subnet size, data path port and root certificate (`TLSInfo`). `control/model/src/cluster.rs` defines the
+//! settings and their defaults.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -34,7 +35,8 @@ impl From<&skep_model::Cluster> for ClusterInfo {
             id: cluster.id.clone(),
             meta: MetaDto::from(&cluster.meta),
             spec: cluster.spec.with_defaults(),
-            // During a rotation the old root is trusted and the new one signs (moby daemon/cluster/convert/swarm.go).
+            // During a rotation the old root is trusted and the new one signs (moby
+            // daemon/cluster/convert/swarm.go).
             tls_info: tls_info(&cluster.root_ca_cert, root_ca::signing(cluster)),
             root_rotation_in_progress: cluster.root_rotation.is_some(),
             default_addr_pool: cluster.default_address_pools_set.then(|| {

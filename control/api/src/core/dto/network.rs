@@ -1,5 +1,5 @@
-//! Builds the JSON of a swarm network for `docker network ls` and `inspect`, and for a task's `NetworksAttachments`.
-//! `network_members.rs` adds the network's nodes, services and used addresses.
+//! Builds the JSON of a swarm network for `docker network ls` and `inspect`, and for a task's
+//! `NetworksAttachments`. `network_members.rs` adds the network's nodes, services and used addresses.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -15,7 +15,8 @@ pub fn driver_name(network: &NetworkAssignment) -> &str {
     }
 }
 
-/// The response of `/networks` (moby api/types/network Inspect). `containers` are those on this node, as the Engine lists them.
+/// The response of `/networks` (moby api/types/network Inspect). `containers` are those on this node, as the
+/// Engine lists them.
 pub fn inspect(network: &NetworkAssignment, containers: Option<&Value>) -> Value {
     let is_overlay = !network.is_node_local();
     // A node-local network has its options and subnets on each node, not in the swarm.

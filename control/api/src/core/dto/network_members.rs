@@ -1,7 +1,8 @@
-//! The members of a network in `docker network inspect`: its nodes (`Peers`), its services and tasks (`--verbose`), and the number of
-//! used addresses (`Status`). The other fields are in `network.rs`.
+//! The members of a network in `docker network inspect`: its nodes (`Peers`), its services and tasks
+//! (`--verbose`), and the number of used addresses (`Status`). The other fields are in `network.rs`.
 //!
-//! The types follow moby (api/types/network PeerInfo, SubnetStatus, ServiceInfo). Swarm shows the members only for networks that the responding node uses. Skep shows them for all networks.
+//! The types follow moby (api/types/network PeerInfo, SubnetStatus, ServiceInfo). Swarm shows the members
+//! only for networks that the responding node uses. Skep shows them for all networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ pub fn add(state: &ClusterState, network: &Network, verbose: bool, response: &mu
     }
 }
 
-/// Counts the used or reserved addresses of each subnet, and the available ones. Quarantined addresses count as available.
+/// Counts the used or reserved addresses of each subnet, and the available ones. Quarantined addresses count
+/// as available.
 pub fn status(state: &ClusterState, network: &Network) -> Value {
     let mut book = AddressAllocator::new(state, Timestamp::MAX);
     let subnets = book.usage(network).into_iter().map(|usage| {

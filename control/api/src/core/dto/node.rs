@@ -1,5 +1,6 @@
-//! The JSON of a node in `docker node ls` and `inspect`: state, resources, plugins and problems (`Status.Message`). Also decides
-//! whether the node's certificate is shown as ready (`TLSStatus`). `nodes.rs` decides whether a manager is reachable.
+//! The JSON of a node in `docker node ls` and `inspect`: state, resources, plugins and problems
+//! (`Status.Message`). Also decides whether the node's certificate is shown as ready (`TLSStatus`).
+//! `nodes.rs` decides whether a manager is reachable.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -22,7 +23,8 @@ pub struct NodeDto<'a> {
     status: Status,
     #[serde(skip_serializing_if = "Option::is_none")]
     manager_status: Option<ManagerStatus>,
-    /// The role that the host will get. Only set for a node migrated from Docker Swarm whose host can join now.
+    /// The role that the host will get. Only set for a node migrated from Docker Swarm whose host can join
+    /// now.
     #[serde(skip_serializing_if = "Option::is_none")]
     awaited_as: Option<&'static str>,
 }
@@ -78,11 +80,13 @@ pub struct ManagerStatus {
     pub addr: String,
 }
 
-/// Each `TLSInfo` that a node of the swarm can have. Building one parses a certificate, which is too slow for each node of a list.
+/// Each `TLSInfo` that a node of the swarm can have. Building one parses a certificate, which is too slow for
+/// each node of a list.
 pub struct TlsInfos {
     root_digest: Vec<u8>,
     trusting: Value,
-    /// For a node that has not renewed its certificate since a rotation ended, and trusts more than the swarm's root.
+    /// For a node that has not renewed its certificate since a rotation ended, and trusts more than the
+    /// swarm's root.
     outdated: Value,
     /// During a rotation: the digest of the new root, and the info of the nodes that this root has signed.
     rotated: Option<(Vec<u8>, Value)>,

@@ -1,4 +1,5 @@
-//! Builds the JSON for `docker secret inspect` and `docker config inspect`. A config includes its data, but a secret does not.
+//! Builds the JSON for `docker secret inspect` and `docker config inspect`. A config includes its data, but a
+//! secret does not.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -1,5 +1,5 @@
-//! Builds the JSON of a service for `docker service ls` and `inspect`, including its ports, virtual IPs and update status.
-//! `control/orchestrator/src/overview.rs` counts the tasks for the REPLICAS column.
+//! Builds the JSON of a service for `docker service ls` and `inspect`, including its ports, virtual IPs and
+//! update status. `control/orchestrator/src/overview.rs` counts the tasks for the REPLICAS column.
 
 use std::borrow::Cow;
 
@@ -71,7 +71,8 @@ pub struct UpdateStatus {
 
 impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
     fn from(service: &'a skep_model::Service) -> ServiceDto<'a> {
-        // A service without ports or virtual IPs has no endpoint to allocate (swarmkit manager/allocator/network.go). Swarm shows an empty one, whatever its mode.
+        // A service without ports or virtual IPs has no endpoint to allocate (swarmkit
+        // manager/allocator/network.go). Swarm shows an empty one, whatever its mode.
         let has_vips = is_vip_mode(service.spec.endpoint.as_ref()) && !networks_of(&service.spec).is_empty();
         let allocated = !service.ports.is_empty() || has_vips;
         ServiceDto {
@@ -115,7 +116,8 @@ impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
     }
 }
 
-/// The update status of a scheduled service, which is always "completed". Otherwise the docker CLI would wait until the service runs or the job is done, that is, until the next run.
+/// The update status of a scheduled service, which is always "completed". Otherwise the docker CLI would wait
+/// until the service runs or the job is done, that is, until the next run.
 fn cron_update_status(service: &skep_model::Service, cron: &CronStatus) -> UpdateStatus {
     let since = format_time(service.meta.created_at);
     let runs = cron.running().next().map_or("does not run now", |_| "runs now");

@@ -1,5 +1,5 @@
-//! The JSON of a task in `docker service ps` and `docker inspect`: state, message, error, container, ports and networks. If the task
-//! left data in local volumes on another node, the message names that node.
+//! The JSON of a task in `docker service ps` and `docker inspect`: state, message, error, container, ports
+//! and networks. If the task left data in local volumes on another node, the message names that node.
 
 use serde::Serialize;
 use skep_model::{GenericResource, PortConfig, StringEnum, TaskSpec, TaskState};
@@ -119,7 +119,8 @@ pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
     }
 }
 
-/// A rejected task has an empty status, as in Swarm: Ansible's `docker_swarm_info` fails on a task without one.
+/// A rejected task has an empty status, as in Swarm: Ansible's `docker_swarm_info` fails on a task without
+/// one.
 fn container_status(status: &skep_model::TaskStatus) -> Option<ContainerStatus> {
     let empty = (status.state() == TaskState::Rejected).then(skep_model::ContainerStatus::default);
     let container = status.container.clone().or(empty)?;

@@ -1,4 +1,6 @@
-//! Sends each node in session the changes to its assignments, in rounds. Paces the rounds, and limits how many nodes get their complete set at a time. `control/orchestrator/src/assign/catalog.rs` holds the assignments.
+//! Sends each node in session the changes to its assignments, in rounds. Paces the rounds, and limits how
+//! many nodes get their complete set at a time. `control/orchestrator/src/assign/catalog.rs` holds the
+//! assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,18 +19,22 @@ use crate::rpc::wire::ManagerMessage;
 
 /// The delay before retrying a node that had to wait.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A round is followed by a pause of this length for each session, and by [`PAUSE_PER_MESSAGE`] for each message. In a large and busy
-/// swarm, changes then gather into fewer messages, and the leader keeps time for its other work.
+/// A round is followed by a pause of this length for each session, and by [`PAUSE_PER_MESSAGE`] for each
+/// message. In a large and busy swarm, changes then gather into fewer messages, and the leader keeps time for
+/// its other work.
 const PAUSE_PER_SESSION: Duration = Duration::from_micros(20);
 const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(150);
 /// A shorter pause is skipped, so a small swarm never waits.
 const MIN_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// A round yields its thread after serving this many nodes. On a busy leader, each yield waits for all other work that is due.
+/// A round yields its thread after serving this many nodes. On a busy leader, each yield waits for all other
+/// work that is due.
 const NODES_PER_YIELD: usize = 16;
-/// The max number of complete sets in flight. A set lists all nodes, and stays in the leader's memory until its node has read it.
+/// The max number of complete sets in flight. A set lists all nodes, and stays in the leader's memory until
+/// its node has read it.
 pub const MAX_COMPLETE_SETS_IN_FLIGHT: usize = 128;
-/// A complete set that is not acknowledged after this time no longer counts, because its node may never acknowledge it.
+/// A complete set that is not acknowledged after this time no longer counts, because its node may never
+/// acknowledge it.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
@@ -36,7 +42,8 @@ struct Feed {
     state: Arc<ClusterState>,
     catalog: Catalog,
     released: BTreeSet<String>,
-    /// The assignments sent to each session, by session id. A session is absent until its complete set has been sent.
+    /// The assignments sent to each session, by session id. A session is absent until its complete set has
+    /// been sent.
     sent: BTreeMap<u64, SentAssignments>,
 }
 
@@ -67,7 +74,8 @@ struct Round {
     is_unfinished: bool,
 }
 
-/// Runs a round whenever the state, the sessions or their acknowledgements change. Runs while this manager leads.
+/// Runs a round whenever the state, the sessions or their acknowledgements change. Runs while this manager
+/// leads.
 pub async fn dispatch(dispatcher: Arc<Dispatcher>, mut state: watch::Receiver<Arc<ClusterState>>) {
     let mut feed = Feed::default();
     loop {
@@ -115,7 +123,9 @@ impl Feed {
                 dispatcher.send(subscriber, self.state.index, None);
                 continue;
             }
-            // Skip a node that was removed from the state: an empty set would make it stop everything. Also skip a node whose first session is not in the state yet: if it then left, nobody would know that it has the keys.
+            // Skip a node that was removed from the state: an empty set would make it stop everything. Also
+            // skip a node whose first session is not in the state yet: if it then left, nobody would know
+            // that it has the keys.
             if !self
                 .state
                 .nodes
@@ -152,7 +162,8 @@ impl Feed {
         round
     }
 
-    /// Releases the tasks that all nodes have removed from their tables. Returns whether anything has changed.
+    /// Releases the tasks that all nodes have removed from their tables. Returns whether anything has
+    /// changed.
     fn release(&mut self, applied_indexes: impl Iterator<Item = u64>) -> bool {
         let withdrawn = self.catalog.withdrawn().iter().map(|(id, at)| (id.clone(), *at));
         let has_changed = release(&mut self.released, withdrawn, applied_indexes);
@@ -242,7 +253,8 @@ impl Dispatcher {
         session.map_or_else(Vec::new, |session| session.peers_digest.clone())
     }
 
-    /// Sends the message, if there is one, and records that the node was sent the state at `index`. Returns false if the session has ended or its queue is full.
+    /// Sends the message, if there is one, and records that the node was sent the state at `index`. Returns
+    /// false if the session has ended or its queue is full.
     fn send(&self, subscriber: &Subscriber, index: u64, message: Option<AssignmentsMessage>) -> bool {
         let mut inner = self.inner.lock();
         let session = inner.sessions.get_mut(&subscriber.node_id);

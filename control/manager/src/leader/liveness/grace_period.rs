@@ -1,4 +1,5 @@
-//! Gives nodes more time for their heartbeats when the leader itself may be the reason for their silence. Wrongly marking a node as down moves all its tasks, which adds work to an already overloaded leader.
+//! Gives nodes more time for their heartbeats when the leader itself may be the reason for their silence.
+//! Wrongly marking a node as down moves all its tasks, which adds work to an already overloaded leader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -7,15 +8,18 @@ use tokio::time::Instant;
 
 /// The interval between liveness checks.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(200);
-/// A longer gap between two ticks means that this manager is short of CPU time. Heartbeats are then delayed just as long.
+/// A longer gap between two ticks means that this manager is short of CPU time. Heartbeats are then delayed
+/// just as long.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// A longer gap means that this manager did not run, for example because its virtual machine was paused.
 const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
 const MAX_STALLS: usize = 256;
-/// A late node gets this much more time for each other node that is late too. So a new leader needs to open only 20 sessions a second.
+/// A late node gets this much more time for each other node that is late too. So a new leader needs to open
+/// only 20 sessions a second.
 const GRACE_PER_LATE_NODE: Duration = Duration::from_millis(50);
 
-/// Tracks when this manager could not receive heartbeats. Silence during those times says nothing about the nodes.
+/// Tracks when this manager could not receive heartbeats. Silence during those times says nothing about the
+/// nodes.
 pub struct StallTracker {
     /// The end of the last suspension.
     since: Instant,
@@ -66,8 +70,8 @@ impl StallTracker {
     }
 }
 
-/// The nodes that are late. If many nodes are late together, the cause is more likely the leader or its network. They also need time to
-/// come back, because the leader opens their sessions one by one.
+/// The nodes that are late. If many nodes are late together, the cause is more likely the leader or its
+/// network. They also need time to come back, because the leader opens their sessions one by one.
 #[derive(Default)]
 pub struct LateNodes {
     /// By node id: the largest number of other nodes that were late together with that node.
@@ -82,7 +86,8 @@ impl LateNodes {
         self.others = late.iter().map(|id| (id.to_string(), peak(id))).collect();
     }
 
-    /// The node's extra time. It does not shrink when other nodes come back, so the last node gets as much as the first.
+    /// The node's extra time. It does not shrink when other nodes come back, so the last node gets as much as
+    /// the first.
     pub fn grace(&self, node_id: &str) -> Duration {
         GRACE_PER_LATE_NODE * self.others.get(node_id).copied().unwrap_or(0)
     }

@@ -17,7 +17,8 @@ fn move_node(leader: &Leader, node_id: &str, host: u8) {
     });
 }
 
-/// Runs a task on node `a`, and removes its service once both nodes know the task. Node `b` is sent a change with the removal.
+/// Runs a task on node `a`, and removes its service once both nodes know the task. Node `b` is sent a change
+/// with the removal.
 async fn stopping_task() -> (Leader, Session, Session) {
     let leader = dispatching();
     leader.log.create_service();

@@ -1,4 +1,5 @@
-//! Tests what the leader concludes from heartbeats and node statuses: nodes that are down, wrong clocks, and nodes that are cut off.
+//! Tests what the leader concludes from heartbeats and node statuses: nodes that are down, wrong clocks, and
+//! nodes that are cut off.
 
 use super::*;
 use crate::leader::{clock_skew, liveness, reachability};

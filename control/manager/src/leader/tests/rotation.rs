@@ -1,4 +1,5 @@
-//! Tests the loops that finish a rotation of the probe key or the root certificate, or raise the swarm's feature level.
+//! Tests the loops that finish a rotation of the probe key or the root certificate, or raise the swarm's
+//! feature level.
 
 use skep_orchestrator::root_ca;
 

@@ -1,5 +1,5 @@
-//! Defines the tables of the file `raft.redb`, and reads and checks its records. Contains the errors for a log that is missing, has a
-//! gap or cannot be opened.
+//! Defines the tables of the file `raft.redb`, and reads and checks its records. Contains the errors for a
+//! log that is missing, has a gap or cannot be opened.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -129,7 +129,10 @@ pub(super) type Bounds = (Bound<u64>, Bound<u64>);
 impl Shared {
     /// Begins a transaction that commits with two fsyncs: first the data, then the switch to the data.
     ///
-    /// One fsync is not enough, for two reasons (`raft/store/tests.rs` shows both). After a failed fsync, Linux keeps the unwritten pages in its cache, so the restarted manager would build on a commit that is not on the disk. And redb would mistake a damaged last commit for an unfinished one, and silently drop acknowledged entries.
+    /// One fsync is not enough, for two reasons (`raft/store/tests.rs` shows both). After a failed fsync,
+    /// Linux keeps the unwritten pages in its cache, so the restarted manager would build on a commit that is
+    /// not on the disk. And redb would mistake a damaged last commit for an unfinished one, and silently drop
+    /// acknowledged entries.
     pub(super) fn begin(&self) -> Result<WriteTransaction, LogError> {
         let mut transaction = self
             .database
@@ -147,7 +150,8 @@ impl Shared {
         *tip = tip.filter(|tip| tip.index > upto.index).max(Some(upto));
     }
 
-    /// Creates the tables of a new log. In an existing log, the `IDENTITY` record proves that the file belongs to this node.
+    /// Creates the tables of a new log. In an existing log, the `IDENTITY` record proves that the file
+    /// belongs to this node.
     pub(super) fn prepare(&self, path: &Path, must_exist: bool) -> Result<(), LogError> {
         let transaction = self.begin()?;
         {
@@ -249,7 +253,8 @@ impl Shared {
             .transpose()
     }
 
-    /// Reads stored entries. Stops before the first one that exceeds `limit` bytes, without decrypting it. Blocking.
+    /// Reads stored entries. Stops before the first one that exceeds `limit` bytes, without decrypting it.
+    /// Blocking.
     pub(super) fn read_stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         let log = self.log()?;
         let rows = log.range::<u64>(bounds).map_err(database_error("read entries"))?;

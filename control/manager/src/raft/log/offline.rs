@@ -1,5 +1,6 @@
-//! Changes the Raft log before the manager starts. With `--force-new-cluster`, this manager becomes the only member. `run/force_new_cluster.rs`
-//! has the other steps for that option. Without the option, a former leader starts as a follower.
+//! Changes the Raft log before the manager starts. With `--force-new-cluster`, this manager becomes the only
+//! member. `run/force_new_cluster.rs` has the other steps for that option. Without the option, a former
+//! leader starts as a follower.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +13,11 @@ use crate::raft::record::*;
 use crate::raft::types::*;
 
 impl LogStore {
-    /// Purges a log that ends before the snapshot. A crash while a snapshot from the leader is installed leaves such a log. Blocking.
+    /// Purges a log that ends before the snapshot. A crash while a snapshot from the leader is installed
+    /// leaves such a log. Blocking.
     ///
-    /// openraft does this too, but compares terms first. It would keep the shorter log of a former leader, and append after a gap.
+    /// openraft does this too, but compares terms first. It would keep the shorter log of a former leader,
+    /// and append after a gap.
     pub fn catch_up_with(&self, snapshot_end: LogId) -> Result<(), LogError> {
         if self
             .shared
@@ -30,7 +33,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Appends a membership with only this member, in a new term. The whole log then counts as committed, without asking other members (etcd and swarmkit do the same: manager/state/raft/storage.go). Blocking.
+    /// Appends a membership with only this member, in a new term. The whole log then counts as committed,
+    /// without asking other members (etcd and swarmkit do the same: manager/state/raft/storage.go). Blocking.
     pub fn force_single_member(&self, raft_id: u64, member: Member) -> Result<(), LogError> {
         let vote = self.vote()?;
         let last = self.state()?.last_log_id;
@@ -53,9 +57,11 @@ impl LogStore {
         Ok(())
     }
 
-    /// Prepares the vote at startup, before the Raft core reads it. `known` is a vote that this manager is known to have cast, whatever the store says.
+    /// Prepares the vote at startup, before the Raft core reads it. `known` is a vote that this manager is
+    /// known to have cast, whatever the store says.
     ///
-    /// A former leader restarts as a follower. It may have lost entries that it sent before they reached its own disk, and would write different ones under the same ids. Blocking.
+    /// A former leader restarts as a follower. It may have lost entries that it sent before they reached its
+    /// own disk, and would write different ones under the same ids. Blocking.
     pub fn step_down(&self, raft_id: u64, known: Option<Vote>) -> Result<(), LogError> {
         let stored = self.vote()?;
         let higher = known.filter(|known| stored.is_none_or(|stored| known.leader_id > stored.leader_id));

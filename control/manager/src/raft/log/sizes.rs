@@ -1,5 +1,5 @@
-//! Tracks the size of Raft log entries in bytes. The sizes determine when to take a snapshot, and how long a new manager may take to
-//! catch up.
+//! Tracks the size of Raft log entries in bytes. The sizes determine when to take a snapshot, and how long a
+//! new manager may take to catch up.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,8 @@ impl Sizes {
         self.0.range(index..).map(|(_, bytes)| bytes).sum()
     }
 
-    /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they already fit.
+    /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they
+    /// already fit.
     pub(super) fn excess(&self, end: u64, limit: u64) -> Option<u64> {
         let mut kept = 0;
         let mut newest_first = self.0.range(..=end).rev();

@@ -1,4 +1,5 @@
-//! Runs openraft's conformance suite on the store. Also tests reopening, damage and torn writes, which the suite does not cover.
+//! Runs openraft's conformance suite on the store. Also tests reopening, damage and torn writes, which the
+//! suite does not cover.
 
 use openraft::entry::FromAppData;
 use openraft::storage::RaftLogStorageExt;

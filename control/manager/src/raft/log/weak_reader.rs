@@ -1,5 +1,6 @@
-//! Reads the Raft log while the manager runs, for checks that openraft does not make (`raft/admission.rs`, `raft/rollback_detection.rs`). This reader
-//! does not keep the store open, so that a stopped manager can start again.
+//! Reads the Raft log while the manager runs, for checks that openraft does not make (`raft/admission.rs`,
+//! `raft/rollback_detection.rs`). This reader does not keep the store open, so that a stopped manager can
+//! start again.
 
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
@@ -43,7 +44,8 @@ impl WeakLogReader {
             .map_or(0, |shared| shared.sizes.lock().bytes_from(index))
     }
 
-    /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they already fit.
+    /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they
+    /// already fit.
     pub fn excess(&self, end: u64, limit: u64) -> Option<u64> {
         self.0.upgrade()?.sizes.lock().excess(end, limit)
     }

@@ -1,5 +1,6 @@
-//! Writes the Raft log to disk on one thread, in submission order. Limits how many writes share a commit, and how many may wait for a
-//! slow disk. If a write fails, for example on a full disk, the manager stops until the disk is writable again (`raft/halt.rs`).
+//! Writes the Raft log to disk on one thread, in submission order. Limits how many writes share a commit, and
+//! how many may wait for a slow disk. If a write fails, for example on a full disk, the manager stops until
+//! the disk is writable again (`raft/halt.rs`).
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -16,7 +17,8 @@ use super::disk::{COMMITTED, LOG, LOG_NAME, META, PURGED, Shared, VOTE, database
 use crate::raft::record::*;
 use crate::raft::types::*;
 
-/// The max number of queued operations. A full queue blocks the Raft core, which is the intended backpressure from a slow disk.
+/// The max number of queued operations. A full queue blocks the Raft core, which is the intended backpressure
+/// from a slow disk.
 const QUEUE_CAPACITY: usize = 4096;
 /// The max number of operations in one commit.
 const MAX_BATCH_SIZE: usize = 256;
@@ -95,7 +97,9 @@ fn run(shared: &Shared, operations: &Receiver<Op>) {
             #[cfg(test)]
             shared.delay.wait();
             if let Err(error) = commit(shared, &batch, committed) {
-                // The disk's contents are now unknown, and acknowledging or retrying could lose acknowledged writes. The store must be reopened and checked. Waiting callers notice that this thread has ended.
+                // The disk's contents are now unknown, and acknowledging or retrying could lose acknowledged
+                // writes. The store must be reopened and checked. Waiting callers notice that this thread has
+                // ended.
                 shared.halt.temporarily(error.reason());
                 return;
             }

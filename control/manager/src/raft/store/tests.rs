@@ -1,5 +1,6 @@
-//! Crashes a manager's store at every write, and lets every write fail, on a simulated disk. The store must recover, and must keep
-//! everything that it has acknowledged. Seed 0 runs a script, and the other seeds run random operations. See `docs/contributing/testing.md`.
+//! Crashes a manager's store at every write, and lets every write fail, on a simulated disk. The store must
+//! recover, and must keep everything that it has acknowledged. Seed 0 runs a script, and the other seeds run
+//! random operations. See `docs/contributing/testing.md`.
 
 mod driver;
 mod oracle;
@@ -12,7 +13,8 @@ use driver::Op::{self};
 use driver::{Driver, Stop};
 use oracle::{Content, Leaders, StoreRun};
 
-/// Has every operation. A snapshot from the leader overtakes an own snapshot, and replaces entries of a higher term.
+/// Has every operation. A snapshot from the leader overtakes an own snapshot, and replaces entries of a
+/// higher term.
 const SCRIPT: &[Op] = &[
     Vote,
     Remember,
@@ -69,7 +71,8 @@ async fn run_operations(
     }
 }
 
-/// A failing disk must not be reported as a damaged or incomplete store, because the user would then discard the store.
+/// A failing disk must not be reported as a damaged or incomplete store, because the user would then discard
+/// the store.
 fn names_the_failure(text: &str) -> bool {
     !text.contains("damaged") && !text.contains("missing")
 }
@@ -88,7 +91,8 @@ async fn recover(
     Ok(next)
 }
 
-/// Crashes at every step of a run, and sometimes again during the recovery. Without `kinds`, each step gets one random crash.
+/// Crashes at every step of a run, and sometimes again during the recovery. Without `kinds`, each step gets
+/// one random crash.
 async fn crash_everywhere(
     life: &StoreRun,
     kinds: &[Crash],
@@ -115,7 +119,8 @@ async fn crash_everywhere(
     Ok(points)
 }
 
-/// A random seed has three runs. Each run begins with what a crash or a failed write left of the previous run.
+/// A random seed has three runs. Each run begins with what a crash or a failed write left of the previous
+/// run.
 async fn crashes(seed: u64) -> Outcome {
     let mut chance = SeededRng::new(seed);
     let mut leaders = Leaders::default();
@@ -154,8 +159,8 @@ async fn crashes(seed: u64) -> Outcome {
     Ok(points)
 }
 
-/// Runs the same operations once for each step, and lets that step fail. The manager starts again without a reboot, as the agent does
-/// when the disk works again. Then the manager writes, and the power fails.
+/// Runs the same operations once for each step, and lets that step fail. The manager starts again without a
+/// reboot, as the agent does when the disk works again. Then the manager writes, and the power fails.
 async fn errors(seed: u64) -> Outcome {
     let ops = operations(seed, 12, &mut SeededRng::new(seed));
     let mut points = 0;

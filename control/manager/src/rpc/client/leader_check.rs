@@ -1,6 +1,10 @@
-//! Decides whether a node keeps waiting for a silent manager. A leader that is short of CPU time responds late, and each node that gave up would cost it a TLS handshake and a complete set of assignments. So the node asks the other managers, which still receive the leader's heartbeats, and stays as long as they name that leader.
+//! Decides whether a node keeps waiting for a silent manager. A leader that is short of CPU time responds
+//! late, and each node that gave up would cost it a TLS handshake and a complete set of assignments. So the
+//! node asks the other managers, which still receive the leader's heartbeats, and stays as long as they name
+//! that leader.
 //!
-//! This file handles only a manager whose host still responds. `rpc/channel.rs` ends the connection to a dead host.
+//! This file handles only a manager whose host still responds. `rpc/channel.rs` ends the connection to a dead
+//! host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +20,8 @@ use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Kind, call_with_time
 use crate::rpc::gate::LastRead;
 use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
-/// After this much silence, the node asks the other managers. A healthy manager responds to a ping every second.
+/// After this much silence, the node asks the other managers. A healthy manager responds to a ping every
+/// second.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Delay before the node asks the other managers again.
 const RECHECK_DELAY: Duration = Duration::from_secs(4);
@@ -30,7 +35,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub trait LeaderLookup {
     /// Returns the managers' addresses, in the order in which to ask them.
     fn addresses(&self) -> Vec<String>;
-    /// Returns the leader's address according to the manager at `address`. The string is empty if that manager knows no leader. Returns `None` if the manager did not respond.
+    /// Returns the leader's address according to the manager at `address`. The string is empty if that
+    /// manager knows no leader. Returns `None` if the manager did not respond.
     fn leader(&self, address: &str) -> impl Future<Output = Option<String>> + Send;
     /// Closes the connection that was cached for further queries.
     fn disconnect(&self) {}
@@ -40,7 +46,8 @@ pub trait LeaderLookup {
 pub struct RpcLeaderLookup {
     pub dialer: Dialer,
     pub credentials: Credentials,
-    /// The address and the connection of the manager that last responded. While a leader is slow, all nodes ask every few seconds, and a TLS handshake for each query would overload the other managers too.
+    /// The address and the connection of the manager that last responded. While a leader is slow, all nodes
+    /// ask every few seconds, and a TLS handshake for each query would overload the other managers too.
     pub cached: Arc<Mutex<Option<(String, Channel)>>>,
 }
 
@@ -76,7 +83,8 @@ impl LeaderLookup for RpcLeaderLookup {
     }
 }
 
-/// Waits until the manager at `address` is silent and the other managers say that it is not the leader. Returns the reason, for users.
+/// Waits until the manager at `address` is silent and the other managers say that it is not the leader.
+/// Returns the reason, for users.
 pub async fn until_replaced(managers: &impl LeaderLookup, address: &str, last_read: &LastRead) -> String {
     let mut last_query = Instant::now();
     loop {
@@ -96,7 +104,8 @@ pub async fn until_replaced(managers: &impl LeaderLookup, address: &str, last_re
     }
 }
 
-/// Whether the other managers name a different leader, or know of none. False if none of them responds, because the node then has nowhere else to go.
+/// Whether the other managers name a different leader, or know of none. False if none of them responds,
+/// because the node then has nowhere else to go.
 async fn is_replaced(managers: &impl LeaderLookup, address: &str) -> bool {
     let mut others = managers.addresses();
     others.retain(|other| other != address);
@@ -128,7 +137,8 @@ mod tests {
 
     const FROZEN: Option<&str> = Some("frozen");
 
-    /// The node waits for the manager `a`. The managers `b` and `c` give these responses after 100 ms. The response [`FROZEN`] never arrives.
+    /// The node waits for the manager `a`. The managers `b` and `c` give these responses after 100 ms. The
+    /// response [`FROZEN`] never arrives.
     struct Scripted {
         answers: Mutex<[Option<&'static str>; 2]>,
         questions: Mutex<u32>,

@@ -1,6 +1,6 @@
-//! A node's calls to the managers outside its session, for example to renew its certificate, leave the swarm, or become a manager.
-//! Other calls get an address for a standalone container, send a log, or open a connection to a container. Sets the timeouts, and
-//! returns the error "no manager answered".
+//! A node's calls to the managers outside its session, for example to renew its certificate, leave the swarm,
+//! or become a manager. Other calls get an address for a standalone container, send a log, or open a
+//! connection to a container. Sets the timeouts, and returns the error "no manager answered".
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,7 +33,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const NO_MANAGER: &str = "no manager is known";
-/// Max number of log and tunnel connections that are being opened at once. A manager aborts handshakes from an address that has too many (`rpc/core/unauthenticated.rs`).
+/// Max number of log and tunnel connections that are being opened at once. A manager aborts handshakes from
+/// an address that has too many (`rpc/core/unauthenticated.rs`).
 const MAX_CONCURRENT_DIALS: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +50,8 @@ pub enum ClientError {
     Certificate,
 }
 
-/// Calls whichever manager responds. A call fails if none responds in time, or if the leader refuses the request.
+/// Calls whichever manager responds. A call fails if none responds in time, or if the leader refuses the
+/// request.
 pub struct NodeClient {
     credentials: Credentials,
     dialer: Dialer,
@@ -65,7 +67,9 @@ impl NodeClient {
         }
     }
 
-    /// Calls the managers in random order until one handles the request. Skips a manager that is not the leader (`None`), is unreachable, or does not know this node yet. Any other failure ends the search, because the call may have taken effect.
+    /// Calls the managers in random order until one handles the request. Skips a manager that is not the
+    /// leader (`None`), is unreachable, or does not know this node yet. Any other failure ends the search,
+    /// because the call may have taken effect.
     async fn call<Q: Clone, T, F>(
         &self,
         deadline: Duration,
@@ -107,7 +111,8 @@ impl NodeClient {
                         return Err(ClientError::Unreachable { last });
                     }
                     _ if last == NO_MANAGER => last = format!("{address} did not answer in time"),
-                    // The deadline cut this attempt short, so keep the previous error, which is more informative.
+                    // The deadline cut this attempt short, so keep the previous error, which is more
+                    // informative.
                     _ => last = format!("{last}; then {address} did not answer in time"),
                 }
             }
@@ -136,7 +141,8 @@ impl NodeClient {
         applied_result(applied.await?)
     }
 
-    /// Reports this node's progress in a volume move. The manager takes `node_id` from the certificate. Safe to retry.
+    /// Reports this node's progress in a volume move. The manager takes `node_id` from the certificate. Safe
+    /// to retry.
     pub async fn report_move(&self, report: ReportMove) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_move(request).await?;
@@ -145,7 +151,8 @@ impl NodeClient {
         applied_result(applied.await?).map(|_| ())
     }
 
-    /// Reports on a volume job, such as a backup or a restore. The manager takes `node_id` from the certificate. Safe to retry.
+    /// Reports on a volume job, such as a backup or a restore. The manager takes `node_id` from the
+    /// certificate. Safe to retry.
     pub async fn report_volume_job(&self, report: ReportVolumeJob) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_volume_job(request).await?;
@@ -163,7 +170,8 @@ impl NodeClient {
         applied_result(applied.await?).map(|_| ())
     }
 
-    /// Reports this node's status in a volume replication. The manager takes `node_id` from the certificate. Safe to retry.
+    /// Reports this node's status in a volume replication. The manager takes `node_id` from the certificate.
+    /// Safe to retry.
     pub async fn report_replication(&self, report: ReportReplication) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_replication(request).await?;
@@ -172,7 +180,8 @@ impl NodeClient {
         applied_result(applied.await?).map(|_| ())
     }
 
-    /// Reports this node's status in a lease. The manager takes `node_id` from the certificate. Safe to retry.
+    /// Reports this node's status in a lease. The manager takes `node_id` from the certificate. Safe to
+    /// retry.
     pub async fn report_lease(&self, report: ReportLease) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_lease(request).await?;
@@ -181,7 +190,9 @@ impl NodeClient {
         applied_result(applied.await?).map(|_| ())
     }
 
-    /// Requests a new certificate for this node, authorized by the old one. The old certificate stays valid until the new one is used for the next renewal. The caller should test the new certificate with [`Self::verify_identity`], then store and publish it.
+    /// Requests a new certificate for this node, authorized by the old one. The old certificate stays valid
+    /// until the new one is used for the next renewal. The caller should test the new certificate with
+    /// [`Self::verify_identity`], then store and publish it.
     pub async fn renew(&self) -> Result<Identity, ClientError> {
         let (key_pem, csr_pem) = generate_csr()?;
         let request = RenewRequest { csr_pem };
@@ -211,7 +222,8 @@ impl NodeClient {
         proven.await.map(|_| ())
     }
 
-    /// Streams a log to the manager that requested it, until the log ends or the manager closes the stream. A slow reader causes backpressure on the sender.
+    /// Streams a log to the manager that requested it, until the log ends or the manager closes the stream. A
+    /// slow reader causes backpressure on the sender.
     pub async fn publish_log(
         &self,
         request: &LogRequest,
@@ -243,7 +255,8 @@ impl NodeClient {
         self.open_stream(&request.address, &request.id, open).await
     }
 
-    /// Opens a connection through a manager to the target node of a move, whose IP address is `target`. If the target is a manager, it is tried first, so that the data does not pass through a third node.
+    /// Opens a connection through a manager to the target node of a move, whose IP address is `target`. If
+    /// the target is a manager, it is tried first, so that the data does not pass through a third node.
     pub async fn open_relay(&self, move_id: &str, target: &str) -> Result<ByteStream, ClientError> {
         let mut managers = self.credentials.managers.borrow().addresses.clone();
         managers.shuffle(&mut rand::rng());
@@ -266,7 +279,8 @@ impl NodeClient {
         opened
     }
 
-    /// Starts a streaming call to the manager at `address`, and wraps it as a byte stream. `id` is sent in the first chunk.
+    /// Starts a streaming call to the manager at `address`, and wraps it as a byte stream. `id` is sent in
+    /// the first chunk.
     async fn open_stream<F>(
         &self,
         address: &str,
@@ -309,7 +323,9 @@ impl NodeClient {
         })
     }
 
-    /// Tells the managers that this node is leaving. The node is marked as down, and a manager is removed from Raft. Fails if the others would lose their quorum, or if this node runs on a clone of another node's disk (`AlreadyExists`).
+    /// Tells the managers that this node is leaving. The node is marked as down, and a manager is removed
+    /// from Raft. Fails if the others would lose their quorum, or if this node runs on a clone of another
+    /// node's disk (`AlreadyExists`).
     pub async fn leave(&self) -> Result<(), ClientError> {
         self.leave_within(CALL_TIMEOUT).await
     }
@@ -322,7 +338,9 @@ impl NodeClient {
         membership_result(reply.await?)
     }
 
-    /// Asks to become a voter, and repeats the request while the leader reports that this manager is catching up. The leader limits that time. `promoted_at` is this manager's address if it was promoted from a worker, and empty otherwise.
+    /// Asks to become a voter, and repeats the request while the leader reports that this manager is catching
+    /// up. The leader limits that time. `promoted_at` is this manager's address if it was promoted from a
+    /// worker, and empty otherwise.
     pub(crate) async fn join(&self, promoted_at: &str) -> Result<(), ClientError> {
         loop {
             let manager_address = promoted_at.to_string();
@@ -339,7 +357,8 @@ impl NodeClient {
     }
 }
 
-/// Returns the leader's response to a join or leave, or `None` if a non-leader responded. Both requests are safe to retry, so a failed call is treated as one that never arrived.
+/// Returns the leader's response to a join or leave, or `None` if a non-leader responded. Both requests are
+/// safe to retry, so a failed call is treated as one that never arrived.
 fn leader_response(
     response: Result<tonic::Response<MembershipResponse>, Status>,
 ) -> Result<Option<MembershipResponse>, Status> {

@@ -1,4 +1,5 @@
-//! Checks whether a manager of a given swarm responds at an address. Used when a node looks for its managers, and before a restore.
+//! Checks whether a manager of a given swarm responds at an address. Used when a node looks for its managers,
+//! and before a restore.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,8 @@ pub enum PingError {
     Refused { address: String, reason: String },
 }
 
-/// Succeeds if a manager of this node's swarm responds at `address` and accepts this node. Works even without a leader.
+/// Succeeds if a manager of this node's swarm responds at `address` and accepts this node. Works even without
+/// a leader.
 pub async fn ping_manager(credentials: &Credentials, address: &str) -> Result<(), PingError> {
     let call = async {
         let mut client = client(Trust::Member(credentials.clone()), address)?;

@@ -1,4 +1,5 @@
-//! Finds the lengths of the messages in a gRPC request body, so that limits apply before a message is buffered or decoded.
+//! Finds the lengths of the messages in a gRPC request body, so that limits apply before a message is
+//! buffered or decoded.
 
 /// Each message begins with a compression flag and a big-endian `u32` length.
 const HEADER_LEN: usize = 5;
@@ -12,7 +13,8 @@ pub struct Framing {
 }
 
 impl Framing {
-    /// Advances `data` past the next message header, and returns the length in that header. `None` means that `data` is used up.
+    /// Advances `data` past the next message header, and returns the length in that header. `None` means that
+    /// `data` is used up.
     pub fn next_length(&mut self, data: &mut &[u8]) -> Option<usize> {
         let skipped = self.remaining.min(data.len());
         self.remaining -= skipped;

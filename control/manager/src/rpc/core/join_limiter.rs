@@ -1,6 +1,6 @@
-//! Limits how fast nodes can join from one address or with one join token. A burst of nodes can join at once, and further nodes join
-//! at a steady rate. Otherwise anybody with a token could fill the swarm with fake nodes. `unauthenticated.rs` limits open connections
-//! without a certificate.
+//! Limits how fast nodes can join from one address or with one join token. A burst of nodes can join at once,
+//! and further nodes join at a steady rate. Otherwise anybody with a token could fill the swarm with fake
+//! nodes. `unauthenticated.rs` limits open connections without a certificate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,13 +25,15 @@ const PER_TOKEN: RateLimit = RateLimit {
 /// Rate limiter for joins. Each manager counts only the joins that it handles.
 #[derive(Debug, Default)]
 pub struct JoinLimiter {
-    /// For each source, the time at which its joins so far would have completed at the steady rate (as in GCRA). All callers with a certificate share the source `None`.
+    /// For each source, the time at which its joins so far would have completed at the steady rate (as in
+    /// GCRA). All callers with a certificate share the source `None`.
     sources: BTreeMap<Option<Source>, Duration>,
     tokens: BTreeMap<String, Duration>,
 }
 
 impl JoinLimiter {
-    /// Counts a join with a valid token, unless there were too many. `now` is the time since any fixed moment before the first call.
+    /// Counts a join with a valid token, unless there were too many. `now` is the time since any fixed moment
+    /// before the first call.
     ///
     /// # Errors
     /// If there were too many joins, returns the time to wait.

@@ -1,8 +1,10 @@
-//! Limits connections to the managers' port whose caller has not shown a node certificate yet. There is a limit per address and a
-//! total limit. `common/src/limiter/core/table.rs` chooses which connection to close. `join_limiter.rs` limits how fast nodes can join.
+//! Limits connections to the managers' port whose caller has not shown a node certificate yet. There is a
+//! limit per address and a total limit. `common/src/limiter/core/table.rs` chooses which connection to close.
+//! `join_limiter.rs` limits how fast nodes can join.
 //!
-//! A new connection is always accepted, and an old one is closed if necessary. A node needs its slot only during the handshake, so
-//! idle connections cannot lock the node out. The addresses of the swarm's nodes have reserved slots, which no other address can take.
+//! A new connection is always accepted, and an old one is closed if necessary. A node needs its slot only
+//! during the handshake, so idle connections cannot lock the node out. The addresses of the swarm's nodes
+//! have reserved slots, which no other address can take.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,7 +14,8 @@ pub use skep_common::limiter::Source;
 use skep_common::limiter::{Limits, Table};
 use skep_orchestrator::state::ClusterState;
 
-/// These limits apply twice: once to the addresses of nodes, and once to all other addresses. See also [`UnauthenticatedConns::expect`].
+/// These limits apply twice: once to the addresses of nodes, and once to all other addresses. See also
+/// [`UnauthenticatedConns::expect`].
 const LIMITS: Limits = Limits {
     max_total: 256,
     max_per_client: 64,
@@ -53,7 +56,9 @@ impl<T> Default for UnauthenticatedConns<T> {
 }
 
 impl<T> UnauthenticatedConns<T> {
-    /// Raises the limits so that `nodes` nodes can handshake at once, as all nodes do after a leader change. With fewer slots, they would evict each other's connections, and a slow manager would finish no handshake.
+    /// Raises the limits so that `nodes` nodes can handshake at once, as all nodes do after a leader change.
+    /// With fewer slots, they would evict each other's connections, and a slow manager would finish no
+    /// handshake.
     pub fn reserve_for_nodes(&mut self, nodes: usize) {
         self.from_nodes.set_limits(Limits {
             max_total: LIMITS.max_total.max(nodes),
@@ -63,7 +68,8 @@ impl<T> UnauthenticatedConns<T> {
         });
     }
 
-    /// Adds a new connection. Returns its id, and the connection to evict, if any. If all others are joining, the new connection itself is evicted. `is_node` says whether a node of the swarm has this address.
+    /// Adds a new connection. Returns its id, and the connection to evict, if any. If all others are joining,
+    /// the new connection itself is evicted. `is_node` says whether a node of the swarm has this address.
     pub fn insert(&mut self, source: Source, is_node: bool, connection: T) -> (ConnectionId, Option<T>) {
         // With no grace period, the time does not matter: only the order of the connections counts.
         let (slot, closed) = self.table(is_node).insert(source, Duration::ZERO, connection);

@@ -28,7 +28,8 @@ const CALLERS: [&str; 12] = [
     "a worker with an ended certificate that was replaced",
 ];
 
-/// `+` means that the caller is served, and `-` that it is denied. A method without a row fails the test. Methods that change the swarm come last.
+/// `+` means that the caller is served, and `-` that it is denied. A method without a row fails the test.
+/// Methods that change the swarm come last.
 const SERVED: &[(&str, &str)] = &[
     ("Raft/Append", "-----+----+-"),
     ("Raft/Vote", "-----+----+-"),

@@ -1,4 +1,5 @@
-//! Tests clocks that are wrong by hours or months, on each kind of node. A wrong clock must never lock a node out, even later on.
+//! Tests clocks that are wrong by hours or months, on each kind of node. A wrong clock must never lock a node
+//! out, even later on.
 
 use skep_orchestrator::clock_skew::format_skew;
 
@@ -41,7 +42,8 @@ impl NodeView {
         })
     }
 
-    /// Renews the certificate at that manager. All managers must accept it, and it must last as long as with a correct clock.
+    /// Renews the certificate at that manager. All managers must accept it, and it must last as long as with
+    /// a correct clock.
     async fn renews_at(&self, address: &str) -> Identity {
         let renewed = self.at(address).renew().await.unwrap();
         let names = renewed.names().unwrap();

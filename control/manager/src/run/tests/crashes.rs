@@ -1,5 +1,6 @@
-//! Tests complete managers on simulated disks: crashes while a node's membership changes (`crashes/members.rs`), and disks that fail
-//! under a running swarm (`crashes/cluster.rs`). `crashes/batches.rs` counts fsyncs. See `docs/contributing/testing.md`.
+//! Tests complete managers on simulated disks: crashes while a node's membership changes
+//! (`crashes/members.rs`), and disks that fail under a running swarm (`crashes/cluster.rs`).
+//! `crashes/batches.rs` counts fsyncs. See `docs/contributing/testing.md`.
 
 mod batches;
 mod cluster;

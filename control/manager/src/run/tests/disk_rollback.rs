@@ -92,7 +92,8 @@ fn empty(directory: &Path) {
     std::fs::create_dir(directory).unwrap();
 }
 
-/// Three managers, the last one stopped, and a copy of the second one's disk; then the first two acknowledge 30 writes.
+/// Three managers, the last one stopped, and a copy of the second one's disk; then the first two acknowledge
+/// 30 writes.
 async fn thirty_writes_after_a_copy() -> ([Stopped; 3], TempDir) {
     let [one, two, three] = three_managers().await;
     one.write("before").await.unwrap();

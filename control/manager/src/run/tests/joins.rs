@@ -1,4 +1,5 @@
-//! Tests managers whose join is slow, fails or is interrupted. The swarm must keep its quorum, and nothing may be left behind.
+//! Tests managers whose join is slow, fails or is interrupted. The swarm must keep its quorum, and nothing
+//! may be left behind.
 
 use tokio::task::JoinHandle;
 

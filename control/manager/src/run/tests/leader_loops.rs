@@ -1,5 +1,5 @@
-//! Tests the leader's loops. Tasks must reach their nodes, and reports must come back. A task may stop only after every node has
-//! removed it from its tables. A manager that is far behind must get a snapshot.
+//! Tests the leader's loops. Tasks must reach their nodes, and reports must come back. A task may stop only
+//! after every node has removed it from its tables. A manager that is far behind must get a snapshot.
 
 use std::collections::BTreeMap;
 

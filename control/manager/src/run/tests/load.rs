@@ -1,5 +1,5 @@
-//! Tests managers that are slow but alive. Slow disks and large writes must not cause a change of leader, and no write may be lost
-//! when a leader dies.
+//! Tests managers that are slow but alive. Slow disks and large writes must not cause a change of leader, and
+//! no write may be lost when a leader dies.
 
 use std::sync::atomic::Ordering;
 
@@ -78,7 +78,8 @@ async fn large_configs_cost_no_leader() {
         })
         .await;
     }
-    // A new leader does not resend the configs, because over a slow link it would then commit nothing for a long time.
+    // A new leader does not resend the configs, because over a slow link it would then commit nothing for a
+    // long time.
     nodes[0].running.proposer.transfer_leadership().await;
     nodes[1].write("after").await.unwrap();
     for node in [&nodes[1], &nodes[2], &late] {

@@ -167,7 +167,8 @@ async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     let proposer = &one.running.proposer;
-    // The successor's vote waits for its disk, so the leader transfer is still in progress when it is dropped.
+    // The successor's vote waits for its disk, so the leader transfer is still in progress when it is
+    // dropped.
     two.running.group().slow_disk(Duration::from_millis(500));
     let yielding = async {
         while !proposer.is_transferring() {

@@ -1,4 +1,5 @@
-//! Tests nodes that have lost some of their stored files, or that crashed while their membership was changing.
+//! Tests nodes that have lost some of their stored files, or that crashed while their membership was
+//! changing.
 
 use super::disk_rollback::{Stopped, copy_all};
 use super::*;

@@ -1,5 +1,5 @@
-//! Tests random stops, network cuts and restored disks. No acknowledged write may be lost silently, and managers that applied the same
-//! entries must have the same state. `SKEP_SEED=<number>` repeats a run.
+//! Tests random stops, network cuts and restored disks. No acknowledged write may be lost silently, and
+//! managers that applied the same entries must have the same state. `SKEP_SEED=<number>` repeats a run.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,8 @@ impl Swarm {
                 self.acknowledged.insert(name);
             }
         }
-        // A manager learns a moment later that a write which it acknowledged is committed. Only then is it sure to keep the write.
+        // A manager learns a moment later that a write which it acknowledged is committed. Only then is it
+        // sure to keep the write.
         sleep(Duration::from_millis(400)).await;
     }
 

@@ -1,4 +1,5 @@
-//! Tests restoring backups at another address, including old backups, locked backups, and restores that fail or crash.
+//! Tests restoring backups at another address, including old backups, locked backups, and restores that fail
+//! or crash.
 
 use skep_orchestrator::backup::{Backup, BackupKey};
 use skep_orchestrator::restore::Host;

@@ -126,7 +126,8 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
         .propose(Change::UpdateCluster(begin))
         .await
         .unwrap();
-    // The nodes renew one at a time, because nodes with the old root and nodes with both roots can communicate.
+    // The nodes renew one at a time, because nodes with the old root and nodes with both roots can
+    // communicate.
     for node in [&three, &one, &two] {
         assert!(one.cluster().root_rotation.is_some());
         let client = one.client_of(&node.running.identity);

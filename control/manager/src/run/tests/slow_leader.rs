@@ -1,4 +1,5 @@
-//! Tests a node's session with a slow leader: the leader's kernel accepts the node's packets, but the leader responds late.
+//! Tests a node's session with a slow leader: the leader's kernel accepts the node's packets, but the leader
+//! responds late.
 
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};

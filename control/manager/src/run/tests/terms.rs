@@ -1,5 +1,6 @@
-//! Tests a leader's Raft terms (`leader.rs`). Sessions and loops must begin and end with a term, and nothing may carry over to the
-//! next term. The tests act as the nodes and talk to the dispatcher directly, so no client reconnects by itself.
+//! Tests a leader's Raft terms (`leader.rs`). Sessions and loops must begin and end with a term, and nothing
+//! may carry over to the next term. The tests act as the nodes and talk to the dispatcher directly, so no
+//! client reconnects by itself.
 
 use tokio::sync::{Mutex, mpsc};
 
@@ -95,7 +96,8 @@ impl Node {
     }
 }
 
-/// A leader in its term. No node goes down during a test, so only the test ends sessions and changes the state.
+/// A leader in its term. No node goes down during a test, so only the test ends sessions and changes the
+/// state.
 async fn calm_leader() -> Node {
     let one = first_manager().await;
     let spec = ClusterSpec {

@@ -64,7 +64,8 @@ async fn five_hundred_idle_connections_keep_no_node_out() {
     stop_all([one, two, three]).await;
 }
 
-/// Calls `Ca.Issue` without a certificate, and sends `first` and then `piece` repeatedly. Returns how many bytes were accepted.
+/// Calls `Ca.Issue` without a certificate, and sends `first` and then `piece` repeatedly. Returns how many
+/// bytes were accepted.
 async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize {
     let trust = Trust::Pinned(
         Arc::new(tls::pinned_config(&node.running.identity.root_pem).unwrap()),

@@ -1,4 +1,5 @@
-//! Tests a swarm with managers of two Skep versions. All managers must derive the same state from the log. Raising the swarm's feature level must stop only a manager that does not know the new level.
+//! Tests a swarm with managers of two Skep versions. All managers must derive the same state from the log.
+//! Raising the swarm's feature level must stop only a manager that does not know the new level.
 
 use skep_orchestrator::snapshot::encode;
 

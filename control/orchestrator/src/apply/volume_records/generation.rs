@@ -12,7 +12,8 @@ use crate::volume::moves::VolumeUsers;
 use crate::volume_data::local;
 use crate::volume_data::records::lookup;
 
-/// The max number of users of one volume. A job may have many more slots; its task history keeps those slots on their node.
+/// The max number of users of one volume. A job may have many more slots; its task history keeps those slots
+/// on their node.
 const MAX_USERS: usize = 256;
 
 pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut VolumeRecord)) {
@@ -23,7 +24,8 @@ pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut Volum
 
 /// Creates the record of a volume that adopts whatever data the node has under that name. Returns its id.
 pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &str) -> String {
-    // Only managers know the key, so a worker cannot guess an id to claim a volume that was never assigned to it.
+    // Only managers know the key, so a worker cannot guess an id to claim a volume that was never assigned to
+    // it.
     let key = state.cluster.as_ref().map(|cluster| &cluster.commit_proof_key);
     let hash = digest(&format!("{key:?}/{}/{node_id}/{name}", at.index));
     let id = object_id(std::array::from_fn(|i| hash[i]));
@@ -40,7 +42,8 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &
     id
 }
 
-/// Creates missing volume records before a backup, replication or move. A record is missing if no task has needed one, or if a label was added later.
+/// Creates missing volume records before a backup, replication or move. A record is missing if no task has
+/// needed one, or if a label was added later.
 pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &str, names: &[String]) {
     for name in names {
         if local::record(state, node_id, name).is_some() {
@@ -134,7 +137,8 @@ pub fn establish(state: &mut ClusterState, at: ApplyContext, id: &str) {
     }
 }
 
-/// Relocates the volume and its users' tasks to another node. A volume of the same name on that node becomes lost.
+/// Relocates the volume and its users' tasks to another node. A volume of the same name on that node becomes
+/// lost.
 pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &str) {
     let Some(stored) = state.volumes.get(id).filter(|record| record.node_id != node_id) else {
         return;
@@ -162,7 +166,8 @@ pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &
     state.volumes.insert(id.to_string(), Arc::new(record));
 }
 
-/// Makes `node_id` the source of the volume's replications. Called when the volume's host has rejoined as this node, with the same data.
+/// Makes `node_id` the source of the volume's replications. Called when the volume's host has rejoined as
+/// this node, with the same data.
 pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, node_id: &str) {
     let name = std::slice::from_ref(&record.name);
     let replications = state.volume_replications.values_mut();

@@ -1,4 +1,5 @@
-//! Applies operator commands on volumes: `skep volume choose`, `skep volume rm`, and the recovery of a lost swarm's volumes.
+//! Applies operator commands on volumes: `skep volume choose`, `skep volume rm`, and the recovery of a lost
+//! swarm's volumes.
 
 use std::sync::Arc;
 
@@ -93,7 +94,8 @@ fn choose_node(
     Ok(Applied::default())
 }
 
-/// Replaces the volumes' data with a backup, or with an empty volume. Their nodes retain the current data under another name.
+/// Replaces the volumes' data with a backup, or with an empty volume. Their nodes retain the current data
+/// under another name.
 fn replace_data(
     state: &mut ClusterState,
     at: ApplyContext,

@@ -1,4 +1,5 @@
-//! Stores the nodes' reports of the volumes on their disks. Relocates a volume if its data is found on another node.
+//! Stores the nodes' reports of the volumes on their disks. Relocates a volume if its data is found on
+//! another node.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,8 @@ use crate::state::{By, ClusterState};
 use crate::volume_data::records::decision::{is_unavailable, pending_scan};
 use crate::volume_data::records::lookup;
 
-/// Generations come from Raft indexes. A generation above this limit is forged, and incrementing it could overflow.
+/// Generations come from Raft indexes. A generation above this limit is forged, and incrementing it could
+/// overflow.
 const MAX_GENERATION: u64 = 1 << 62;
 
 /// Stores a node's volume report. Reports may be duplicated or late.
@@ -31,7 +33,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) -> 
     Ok(Applied::default())
 }
 
-/// Replaces the node's replicas. Returns the ids of all volumes that are recorded on the node or reported by it.
+/// Replaces the node's replicas. Returns the ids of all volumes that are recorded on the node or reported by
+/// it.
 fn set_replicas(state: &mut ClusterState, node_id: &str, markers: &[VolumeMarker]) -> BTreeSet<String> {
     let recorded = state.volumes.by(By::Node, node_id).map(|record| &record.id);
     let reported = markers.iter().map(|marker| &marker.id);
@@ -67,7 +70,8 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     if (&record.node_id, record.generation) != (&c.node_id, status.generation) {
         return;
     }
-    // An adopted volume is established only once a task runs on it. So a task that cannot start on this node may still go elsewhere.
+    // An adopted volume is established only once a task runs on it. So a task that cannot start on this node
+    // may still go elsewhere.
     let has_arrived = !record.is_established && record.source() != VolumeSource::Adopt;
     if status.state() == VolumeState::InPlace && has_arrived {
         establish(state, at, &status.id);
@@ -89,7 +93,8 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     }
 }
 
-/// Promotes a replica to be the volume's data, if no task can have written to the recorded data in the meantime.
+/// Promotes a replica to be the volume's data, if no task can have written to the recorded data in the
+/// meantime.
 fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -113,7 +118,8 @@ fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &str) {
     establish(state, at, id);
 }
 
-/// Marks the node's volumes as lost, unless its host has rejoined with them. Call this after the node was removed.
+/// Marks the node's volumes as lost, unless its host has rejoined with them. Call this after the node was
+/// removed.
 pub fn on_node_removed(state: &mut ClusterState, at: ApplyContext, node: &Node) {
     state.volume_scans.remove(&node.id);
     for id in set_replicas(state, &node.id, &[]) {
@@ -140,7 +146,8 @@ pub fn on_node_removed(state: &mut ClusterState, at: ApplyContext, node: &Node) 
     }
 }
 
-/// Marks all volumes as unverified after the managers were restored from an older state. Volumes may have been moved, restored or backed up since.
+/// Marks all volumes as unverified after the managers were restored from an older state. Volumes may have
+/// been moved, restored or backed up since.
 pub fn on_state_restored(state: &mut ClusterState, at: ApplyContext) {
     let has_repository = state.backup_repository.is_some();
     for id in state.volumes.keys().cloned().collect::<Vec<_>>() {

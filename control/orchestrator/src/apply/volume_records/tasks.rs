@@ -36,7 +36,9 @@ pub fn on_created(state: &mut ClusterState, task: &mut Task) {
     }
 }
 
-/// Whether a redeployed slot may get a new volume, as in Swarm. It may if its constraints exclude the old node, or if it is an additional replica and the old node accepts no tasks. A volume that was moved, backed up or replicated is never left behind.
+/// Whether a redeployed slot may get a new volume, as in Swarm. It may if its constraints exclude the old
+/// node, or if it is an additional replica and the old node accepts no tasks. A volume that was moved, backed
+/// up or replicated is never left behind.
 fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) -> bool {
     let is_available = state.nodes.get(&record.node_id).is_some_and(|node| {
         node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
@@ -107,7 +109,8 @@ fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &str, na
     id
 }
 
-/// Relocates a volume that has no data yet to the task's node. If there is nothing to restore, its users switch to the node's existing volume of that name.
+/// Relocates a volume that has no data yet to the task's node. If there is nothing to restore, its users
+/// switch to the node's existing volume of that name.
 fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &str, task: &Task) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -160,7 +163,8 @@ fn recover(state: &mut ClusterState, at: ApplyContext, group: &VolumeGroup) {
     }
 }
 
-/// Establishes the adopted volumes of a task that has started running. Volumes with other sources need the node's report, because the task may have started on an earlier generation.
+/// Establishes the adopted volumes of a task that has started running. Volumes with other sources need the
+/// node's report, because the task may have started on an earlier generation.
 pub fn on_running(state: &mut ClusterState, at: ApplyContext, task: &Task) {
     for mount in lookup::mounts(state, task) {
         let is_new = |record: &&VolumeRecord| {

@@ -1,7 +1,8 @@
-//! Starts the runs of services with a schedule (`skep.cron.schedule`), and records how each run ended. Decides which scheduled times
-//! are missed or skipped. A run works like a job: `jobs.rs` plans its tasks.
+//! Starts the runs of services with a schedule (`skep.cron.schedule`), and records how each run ended.
+//! Decides which scheduled times are missed or skipped. A run works like a job: `jobs.rs` plans its tasks.
 //!
-//! A run may be planned more than once, even by different leaders. `apply` accepts only the first decision for each scheduled time.
+//! A run may be planned more than once, even by different leaders. `apply` accepts only the first decision
+//! for each scheduled time.
 
 use skep_model::*;
 
@@ -40,7 +41,8 @@ pub fn reconcile<'a>(
             is_running = true;
         }
     }
-    // The settings are missing if the service has invalid swarm-cronjob labels. `skep cron ls` shows the error.
+    // The settings are missing if the service has invalid swarm-cronjob labels. `skep cron ls` shows the
+    // error.
     let Some(settings) = settings else { return };
     if let Some(due) = settings.schedule.due(status.last_handled, round.now) {
         handle_due(round, service, &settings, due, is_running);
@@ -50,8 +52,9 @@ pub fn reconcile<'a>(
     }
 }
 
-/// Handles stray tasks. A stray task began before the service had a schedule, so it belongs to no run. If a stray task would never end
-/// by itself, this function shuts it down. The other stray tasks may finish. Returns whether any of them is still running.
+/// Handles stray tasks. A stray task began before the service had a schedule, so it belongs to no run. If a
+/// stray task would never end by itself, this function shuts it down. The other stray tasks may finish.
+/// Returns whether any of them is still running.
 fn handle_strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
     let mut any = false;
     for task in slots.values().flatten().filter(|t| occupies_slot(t)) {
@@ -97,7 +100,8 @@ fn failure_reason(task: &Task) -> &str {
     }
 }
 
-/// Handles the scheduled times that are due. A run can start only for the newest time. Earlier times count as missed.
+/// Handles the scheduled times that are due. A run can start only for the newest time. Earlier times count as
+/// missed.
 fn handle_due(round: &mut Round, service: &Service, settings: &Settings, due: DueTimes, is_running: bool) {
     let step = |state: RunState, tick: Timestamp| RunService {
         service_id: service.id.clone(),

@@ -1,7 +1,7 @@
 //! Decides which nodes get a task of a service with `--mode global`. Global jobs are planned in `jobs.rs`.
 //!
-//! A node that is drained or down loses its task. A paused node keeps its task but gets no new one. In Swarm: swarmkit
-//! manager/orchestrator/global/global.go.
+//! A node that is drained or down loses its task. A paused node keeps its task but gets no new one. In Swarm:
+//! swarmkit manager/orchestrator/global/global.go.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +67,8 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
     update.advance(round, slots);
 }
 
-/// The nodes that should have a task of the service. Includes paused nodes, although they may only keep an existing task.
+/// The nodes that should have a task of the service. Includes paused nodes, although they may only keep an
+/// existing task.
 fn eligible_nodes<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'a Node> {
     let meets = |node: &Node| meets_constraints(service, node);
     let nodes = round.state.nodes.iter();
@@ -77,7 +78,8 @@ fn eligible_nodes<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a 
         .collect()
 }
 
-/// Whether the node meets the service's constraints. The constraints' syntax was checked when the service was created.
+/// Whether the node meets the service's constraints. The constraints' syntax was checked when the service was
+/// created.
 pub fn meets_constraints(service: &Service, node: &Node) -> bool {
     let texts = service.spec.task.placement.as_ref();
     let texts = texts.map_or(&[][..], |placement| &placement.constraints);
@@ -88,8 +90,9 @@ fn is_paused(node: &Node) -> bool {
     node.spec.availability() == Availability::Pause
 }
 
-/// Selects the nodes that take part in an update. A paused node with an outdated task keeps that task and does not take part. A paused
-/// node with an up-to-date task does take part, because that task may still have to start.
+/// Selects the nodes that take part in an update. A paused node with an outdated task keeps that task and
+/// does not take part. A paused node with an up-to-date task does take part, because that task may still have
+/// to start.
 fn update_participants<'a>(
     service: &Service,
     nodes: &BTreeMap<&'a str, &'a Node>,
@@ -106,9 +109,10 @@ fn update_participants<'a>(
         .collect()
 }
 
-/// Whether `task` missed an update because its node was paused. Such a task is replaced as soon as the node is active again. The
-/// replacement ignores the update's pace and does not change the update's status. Returns false if the slot has a newer, up-to-date
-/// task. In that case the node got the update, and `task` still runs only because the newer task failed.
+/// Whether `task` missed an update because its node was paused. Such a task is replaced as soon as the node
+/// is active again. The replacement ignores the update's pace and does not change the update's status.
+/// Returns false if the slot has a newer, up-to-date task. In that case the node got the update, and `task`
+/// still runs only because the newer task failed.
 fn missed_update(service: &Service, slot: &[&Task], task: &Task, node: &Node) -> bool {
     let state = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_current = |task: &Task| is_up_to_date(service, task, Some(node));

@@ -1,7 +1,9 @@
-//! Plans jobs (`--mode replicated-job` and `global-job`): decides how many tasks run at a time, and when a job is complete. Updating a
-//! job runs it again and removes the tasks of the earlier run. `cron.rs` starts jobs that have a schedule.
+//! Plans jobs (`--mode replicated-job` and `global-job`): decides how many tasks run at a time, and when a
+//! job is complete. Updating a job runs it again and removes the tasks of the earlier run. `cron.rs` starts
+//! jobs that have a schedule.
 //!
-//! Each run has an iteration number, and only tasks with that number belong to the run. In Swarm: swarmkit manager/orchestrator/jobs.
+//! Each run has an iteration number, and only tasks with that number belong to the run. In Swarm: swarmkit
+//! manager/orchestrator/jobs.
 
 use std::collections::BTreeSet;
 
@@ -71,8 +73,8 @@ fn slot_state<'a>(round: &Round, slot: &[&'a Task]) -> JobSlotState<'a> {
     }
 }
 
-/// Returns the slot's tasks that belong to this run, and removes the tasks of earlier runs. In a replicated job, tasks that have ended
-/// stay as the slot's history. A global job keeps no history.
+/// Returns the slot's tasks that belong to this run, and removes the tasks of earlier runs. In a replicated
+/// job, tasks that have ended stay as the slot's history. A global job keeps no history.
 fn current_run_tasks<'a>(round: &mut Round<'a, '_>, job_run: &JobRun, slot: &[&'a Task]) -> Vec<&'a Task> {
     let is_current = |task: &&Task| task.job_iteration == Some(job_run.iteration);
     let (current, older): (Vec<&Task>, Vec<&Task>) = slot.iter().copied().partition(is_current);
@@ -82,7 +84,8 @@ fn current_run_tasks<'a>(round: &mut Round<'a, '_>, job_run: &JobRun, slot: &[&'
     current
 }
 
-/// Plans a replicated job. Each slot must complete one task, and at most `max_concurrent` tasks run at a time.
+/// Plans a replicated job. Each slot must complete one task, and at most `max_concurrent` tasks run at a
+/// time.
 pub fn reconcile_replicated<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,
@@ -134,8 +137,9 @@ pub fn reconcile_replicated<'a>(
     }
 }
 
-/// Plans a global job. Every node that meets the constraints must complete one task, even if the node qualifies only later. The run is
-/// over when no node still needs a task, and at least one node has had a task.
+/// Plans a global job. Every node that meets the constraints must complete one task, even if the node
+/// qualifies only later. The run is over when no node still needs a task, and at least one node has had a
+/// task.
 pub fn reconcile_global<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,

@@ -1,5 +1,5 @@
-//! Keeps a service at its number of replicas. Decides which slots get new tasks, and which tasks are removed first when the service is
-//! scaled down.
+//! Keeps a service at its number of replicas. Decides which slots get new tasks, and which tasks are removed
+//! first when the service is scaled down.
 //!
 //! In Swarm: swarmkit manager/orchestrator/replicated/services.go.
 
@@ -80,8 +80,9 @@ fn fill<'a>(
     }
 }
 
-/// Chooses `count` slots to remove in a scale-down. Slots whose task is not running come first. Next come slots on the nodes that run
-/// the most tasks of the service. In a tie, the highest slot number is removed first.
+/// Chooses `count` slots to remove in a scale-down. Slots whose task is not running come first. Next come
+/// slots on the nodes that run the most tasks of the service. In a tie, the highest slot number is removed
+/// first.
 fn slots_to_remove<'a>(states: &BTreeMap<SlotKey<'a>, SlotState>, count: u64) -> BTreeSet<SlotKey<'a>> {
     let mut idle = Vec::new();
     let mut running: BTreeMap<&str, Vec<SlotKey>> = BTreeMap::new();

@@ -11,7 +11,8 @@ use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
 use crate::volume_data::local;
 
-/// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is serving, or if the new task would wait forever for the old task's resources.
+/// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is
+/// serving, or if the new task would wait forever for the old task's resources.
 pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
     let Some(serving) = slot.iter().rfind(|t| serves(round, t)) else {
         return stop_first(round, service, slot, task);
@@ -29,7 +30,8 @@ pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a
     });
 }
 
-/// False if the data ties the new task to the old task's node, and that node lacks the resources or host ports for both.
+/// False if the data ties the new task to the old task's node, and that node lacks the resources or host
+/// ports for both.
 fn fits_beside(state: &ClusterState, service: &Service, old: &Task) -> bool {
     let new = Task {
         spec: service.spec.task.clone(),

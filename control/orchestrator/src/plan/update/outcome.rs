@@ -1,5 +1,6 @@
-//! Decides whether an update has failed, and then pauses it or rolls it back. An update fails if too many tasks fail
-//! (`--update-monitor`, `--update-max-failure-ratio`), or if a task does not start in time. The update's status texts are also here.
+//! Decides whether an update has failed, and then pauses it or rolls it back. An update fails if too many
+//! tasks fail (`--update-monitor`, `--update-max-failure-ratio`), or if a task does not start in time. The
+//! update's status texts are also here.
 
 use skep_model::*;
 
@@ -57,8 +58,8 @@ pub fn complete(round: &mut Round, service: &Service) {
     set_status(round, service, status, SetUpdateStatus::default());
 }
 
-/// Pauses the update or rolls it back if a task has [`failed`], or if a `waiting` task takes too long to start. Returns whether the
-/// update was stopped.
+/// Pauses the update or rolls it back if a task has [`failed`], or if a `waiting` task takes too long to
+/// start. Returns whether the update was stopped.
 pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting: &[&Task]) -> bool {
     let action = rollout::config(service).failure_action();
     if action != FailureAction::Continue
@@ -92,7 +93,8 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
     false
 }
 
-/// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `total_slots` is the number of tasks to replace.
+/// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `total_slots` is
+/// the number of tasks to replace.
 pub fn failed<'a>(config: &UpdateConfig, new_tasks: &[&'a Task], total_slots: u64) -> Option<&'a Task> {
     let monitor = rollout::monitor(config);
     let counts = |task: &&&Task| {

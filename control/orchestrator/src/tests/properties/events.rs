@@ -205,7 +205,8 @@ pub fn events() -> impl Strategy<Value = Vec<Event>> {
     prop::collection::vec(event(), 1..60)
 }
 
-/// Converts an event into a change. Returns `None` for events that only advance the clock, run the planner or let the nodes act.
+/// Converts an event into a change. Returns `None` for events that only advance the clock, run the planner or
+/// let the nodes act.
 fn change(world: &World, event: &Event) -> Option<Change> {
     let named = |spec: &ServiceSpec, name: &str| {
         let mut spec = spec.clone();

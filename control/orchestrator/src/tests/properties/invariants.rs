@@ -87,7 +87,8 @@ pub fn assert_allocation(state: &ClusterState) {
     }
 }
 
-/// Checks that each floating IP has valid lists of owners and observers. Every change to a list must start a new epoch.
+/// Checks that each floating IP has valid lists of owners and observers. Every change to a list must start a
+/// new epoch.
 pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
     for (id, address) in &after.floating_ips {
         let unique = |nodes: &[u32]| nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
@@ -108,8 +109,8 @@ pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
     }
 }
 
-/// Checks that no slot has more than two tasks that should run (an old task and its replacement). A global task must have a node. A
-/// job must exceed neither its concurrency nor its total completions.
+/// Checks that no slot has more than two tasks that should run (an old task and its replacement). A global
+/// task must have a node. A job must exceed neither its concurrency nor its total completions.
 pub fn assert_slots(state: &ClusterState) {
     let mut wanted: BTreeMap<_, usize> = BTreeMap::new();
     for task in state.tasks.values().filter(|t| occupies_slot(t)) {
@@ -153,7 +154,8 @@ pub fn addresses_freed(before: &ClusterState, after: &ClusterState) {
     }
 }
 
-/// Checks that a node's assignments cover only the node itself, the routing mesh, and the node's own networks and tasks.
+/// Checks that a node's assignments cover only the node itself, the routing mesh, and the node's own networks
+/// and tasks.
 pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
     let items = assign(state, node_id, &BTreeSet::new());
     let own_tasks = state
@@ -179,7 +181,8 @@ pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
     for id in items.attachments.keys() {
         assert_eq!(state.attachments[id].node_id, node_id);
     }
-    // The node gets a secret only if one of the node's own tasks uses the secret, and the secret still exists.
+    // The node gets a secret only if one of the node's own tasks uses the secret, and the secret still
+    // exists.
     let used: BTreeSet<String> = own_tasks
         .clone()
         .flat_map(|t| &t.spec.container.secrets)
@@ -199,7 +202,8 @@ pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
     }
 }
 
-/// Checks that a service has the right tasks once the swarm has settled. `fit` says whether any node accepts tasks.
+/// Checks that a service has the right tasks once the swarm has settled. `fit` says whether any node accepts
+/// tasks.
 pub fn assert_served(state: &ClusterState, service: &Service, fit: bool) {
     let iteration = service.job.map(|job| job.iteration);
     let tasks: Vec<&Task> = state

@@ -1,4 +1,5 @@
-//! Checks an update independently of the planner. Uses only the tasks' desired and observed states, not the planner's own records.
+//! Checks an update independently of the planner. Uses only the tasks' desired and observed states, not the
+//! planner's own records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,9 +43,11 @@ pub struct UpdateChecker {
     lives: Vec<TaskHistory>,
     /// The number of entries that `lives` had when the spec last changed.
     before: usize,
-    /// The slots or nodes that had an outdated task when the spec changed. An entry stays only while it is part of the update.
+    /// The slots or nodes that had an outdated task when the spec changed. An entry stays only while it is
+    /// part of the update.
     outdated: BTreeSet<OwnedSlot>,
-    /// The slots or nodes that an update left without a serving task. Each maps to the length of `lives` at that moment.
+    /// The slots or nodes that an update left without a serving task. Each maps to the length of `lives` at
+    /// that moment.
     emptied: BTreeMap<OwnedSlot, usize>,
 }
 
@@ -153,7 +156,8 @@ impl UpdateChecker {
         self.emptied.retain(|home, _| is_there(home));
     }
 
-    /// Returns this update's tasks in a slot, oldest first. The list ends at the first task that failed or outlasted the monitor time.
+    /// Returns this update's tasks in a slot, oldest first. The list ends at the first task that failed or
+    /// outlasted the monitor time.
     fn new_tasks(&self, home: &OwnedSlot, monitor: Nanos, now: Timestamp) -> Vec<&TaskHistory> {
         let mut tasks = Vec::new();
         let since = &self.lives[self.before..];
@@ -229,8 +233,8 @@ impl UpdateChecker {
         }
     }
 
-    /// Checks the task that is blamed for stopping the update. That task must have failed within the monitor time, or missed its
-    /// deadline.
+    /// Checks the task that is blamed for stopping the update. That task must have failed within the monitor
+    /// time, or missed its deadline.
     fn check_blame(&self, service: &Service, message: &str, now: Timestamp) {
         let id = message.split_once(" task ").map_or("", |(_, rest)| rest);
         let id = id.split(' ').next().unwrap_or_default();
@@ -245,14 +249,15 @@ impl UpdateChecker {
         }
         let monitor = rollout::monitor(&rollout::config(service));
         let tasks = self.new_tasks(&life.home, monitor, now);
-        // A slot that was up to date when the update began can still lose its task and get a new one. `outdated` omits such slots.
+        // A slot that was up to date when the update began can still lose its task and get a new one.
+        // `outdated` omits such slots.
         let is_late = !self.outdated.contains(&life.home);
         let is_new = is_late || tasks.last().is_some_and(|last| last.id == life.id);
         assert!(is_new && life.fails_update(monitor), "{message}: {life:?}");
     }
 
-    /// Checks that the update has ended, and returns its final state. The state is empty if no update began, which happens when all
-    /// nodes are paused or gone.
+    /// Checks that the update has ended, and returns its final state. The state is empty if no update began,
+    /// which happens when all nodes are paused or gone.
     pub fn check_end(&self, state: &ClusterState) -> String {
         let status = service(state).update_status.clone().unwrap_or_default();
         let goes_on = ["updating", "rollback_started"].contains(&status.state.as_str());
@@ -298,7 +303,8 @@ fn takes_part(state: &ClusterState, node: &str) -> bool {
         .is_some_and(|n| n.state() != NodeState::Down && n.spec.availability() == Availability::Active)
 }
 
-/// Returns the slots or nodes that have a serving task. A task is serving if it is running and healthy, and does not have to stop.
+/// Returns the slots or nodes that have a serving task. A task is serving if it is running and healthy, and
+/// does not have to stop.
 fn served(state: &ClusterState) -> BTreeSet<OwnedSlot> {
     let stays = |task: &Task| {
         let node = state.nodes.get(&task.node_id);

@@ -23,7 +23,8 @@ pub enum TaskBehaviour {
     Rejected,
     /// The task never runs. Its health check fails after this many seconds.
     FailsAfter(i64),
-    /// The task starts running after this many seconds. The optional pair gives its run time in seconds and the way it ends.
+    /// The task starts running after this many seconds. The optional pair gives its run time in seconds and
+    /// the way it ends.
     Runs(i64, Option<(i64, End)>),
 }
 
@@ -71,9 +72,11 @@ pub struct Scenario {
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
     pub restart: RestartPolicy,
-    /// The behaviours of the tasks that are created after the update begins. Tasks take entries in order, and the list wraps around.
+    /// The behaviours of the tasks that are created after the update begins. Tasks take entries in order, and
+    /// the list wraps around.
     pub courses: Vec<TaskBehaviour>,
-    /// The disturbances during the update. Each entry has a time in seconds, a node's number, and the event on that node.
+    /// The disturbances during the update. Each entry has a time in seconds, a node's number, and the event
+    /// on that node.
     pub disturbances: Vec<(i64, usize, Disturbance)>,
 }
 
@@ -262,7 +265,8 @@ fn update(world: &mut World, checker: &mut UpdateChecker, edit: Edit) {
     checker.watch(world, Change::UpdateService(update));
 }
 
-/// Alternates between the planner and the nodes until neither has anything to do. Returns the planner's next wake-up time.
+/// Alternates between the planner and the nodes until neither has anything to do. Returns the planner's next
+/// wake-up time.
 fn settle(world: &mut World, machines: &mut Machines, checker: &mut UpdateChecker) -> Option<Timestamp> {
     for _ in 0..8 * MAX_ROUNDS {
         let acted = machines.act(world, checker);
@@ -315,7 +319,8 @@ impl Machines<'_> {
         }
     }
 
-    /// Returns the task's next state, and a flag that is true if the task became unhealthy. Returns `None` if no change is due yet.
+    /// Returns the task's next state, and a flag that is true if the task became unhealthy. Returns `None` if
+    /// no change is due yet.
     fn step(&mut self, task: &Task, now: Timestamp) -> Option<(TaskState, bool)> {
         let known = task.status.state;
         let course = self.behaviour_of(task);

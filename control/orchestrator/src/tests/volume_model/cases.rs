@@ -1,4 +1,5 @@
-//! Histories in which a task once started on wrong data. The model must find each of them when the rule is taken out.
+//! Histories in which a task once started on wrong data. The model must find each of them when the rule is
+//! taken out.
 
 use super::Model;
 use super::events::Event::{self, *};

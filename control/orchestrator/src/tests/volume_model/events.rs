@@ -395,8 +395,8 @@ impl Model {
         self.forget_unknown_data();
     }
 
-    /// After a restore of the swarm, the rule covers only data that is known: the volume has a record, and a member that is on
-    /// has its newest data.
+    /// After a restore of the swarm, the rule covers only data that is known: the volume has a record, and a
+    /// member that is on has its newest data.
     fn forget_unknown_data(&mut self) {
         let is_known = |user: &str, name: &str, lineage: u64| {
             let record = local::used_by(&self.world.state, user).find(|record| record.name == name);

@@ -1,4 +1,5 @@
-//! The simulated agents. Each step of theirs is that of `agent/volume/src/identity/`, `backups/`, `replication/` or `agent/volume/src/moves/`, on a disk in memory.
+//! The simulated agents. Each step of theirs is that of `agent/volume/src/identity/`, `backups/`,
+//! `replication/` or `agent/volume/src/moves/`, on a disk in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

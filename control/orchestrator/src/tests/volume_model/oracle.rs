@@ -102,7 +102,8 @@ impl Oracle {
         }
     }
 
-    /// Notes which data is gone for good. Its newest backup may replace it, or anything if there is neither a backup nor a copy.
+    /// Notes which data is gone for good. Its newest backup may replace it, or anything if there is neither a
+    /// backup nor a copy.
     pub fn note_losses(&mut self, on_nodes: &[Data], in_copies: &[Data]) {
         for (id, lineage) in &mut self.lineages {
             let is_valid = |data: &Data| {

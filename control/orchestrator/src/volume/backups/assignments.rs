@@ -32,7 +32,8 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
     items
 }
 
-/// Whether the job may start now. A node runs one backup at a time. No backup runs during a prune, because it could refer to data that is about to be deleted.
+/// Whether the job may start now. A node runs one backup at a time. No backup runs during a prune, because it
+/// could refer to data that is about to be deleted.
 pub fn may_start(state: &ClusterState, job: &VolumeJob) -> bool {
     let mut earlier = state
         .volume_jobs

@@ -1,4 +1,5 @@
-//! Decides which volumes are backed up, which of them must be saved at the same point in time, and why a volume is excluded.
+//! Decides which volumes are backed up, which of them must be saved at the same point in time, and why a
+//! volume is excluded.
 
 use std::collections::{BTreeMap, BTreeSet};
 

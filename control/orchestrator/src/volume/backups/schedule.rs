@@ -1,4 +1,5 @@
-//! Decides when a backup is due or late, when old backups are pruned, and which jobs must be cancelled because they cannot finish.
+//! Decides when a backup is due or late, when old backups are pruned, and which jobs must be cancelled
+//! because they cannot finish.
 
 use skep_model::*;
 
@@ -66,7 +67,8 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
     changes
 }
 
-/// Cancels a job whose node is down. A job in the swap phase waits for its node to return instead, because some of the volumes may already be swapped.
+/// Cancels a job whose node is down. A job in the swap phase waits for its node to return instead, because
+/// some of the volumes may already be swapped.
 fn cancel_if_node_lost(state: &ClusterState, job: &VolumeJob) -> Option<Change> {
     let is_lost = match job.phase() {
         VolumeJobPhase::Working => !state.may_run(&job.node_id),
@@ -81,7 +83,8 @@ fn cancel_if_node_lost(state: &ClusterState, job: &VolumeJob) -> Option<Change> 
     })
 }
 
-/// Cancels a prune job that has blocked a backup for too long. The repository stays valid no matter where a prune stops.
+/// Cancels a prune job that has blocked a backup for too long. The repository stays valid no matter where a
+/// prune stops.
 fn cancel_if_overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Change> {
     let has_waited = |other: &VolumeJob| {
         other.kind() == VolumeJobKind::Backup
@@ -147,7 +150,8 @@ pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule
         .collect()
 }
 
-/// Returns when the group's next backup is due. The first backup of a generation is due as soon as a task has run on the data.
+/// Returns when the group's next backup is due. The first backup of a generation is due as soon as a task has
+/// run on the data.
 pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> Option<Timestamp> {
     let repository = state.backup_repository.as_ref()?;
     let schedules = schedules(state, group);

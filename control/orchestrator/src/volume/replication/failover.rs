@@ -1,4 +1,6 @@
-//! Decides whether a standby can take over from a node that is down, and builds the move that does so. `plan/volume_moves.rs` drives that move, starting at the phase `Sending`. The standby node unpacks its copy, and the tasks start there. When the source comes back, it retains its newer data.
+//! Decides whether a standby can take over from a node that is down, and builds the move that does so.
+//! `plan/volume_moves.rs` drives that move, starting at the phase `Sending`. The standby node unpacks its
+//! copy, and the tasks start there. When the source comes back, it retains its newer data.
 
 use skep_model::*;
 
@@ -25,7 +27,8 @@ pub fn complete_standbys<'a>(
     replications
 }
 
-/// Whether the node can still provide the data of these volumes, in which case no standby may take over. A node that cannot run tasks does not count, because its disk may have failed.
+/// Whether the node can still provide the data of these volumes, in which case no standby may take over. A
+/// node that cannot run tasks does not count, because its disk may have failed.
 pub fn has_source(state: &ClusterState, node_id: &str, names: &[String]) -> bool {
     let is_broken = |node: &Node| node.state() == NodeState::Unknown && !node.message.is_empty();
     let mut records = names
@@ -177,7 +180,8 @@ pub fn for_volumes<'a>(
     })
 }
 
-/// Returns the names under which source nodes have retained their data after a failover, each with its failover.
+/// Returns the names under which source nodes have retained their data after a failover, each with its
+/// failover.
 pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &VolumeMove)> {
     let all = state
         .volume_moves
@@ -192,7 +196,8 @@ pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &Vo
     })
 }
 
-/// Returns the reason if the node must not be removed yet. Its tasks would start elsewhere without their data, although a standby copy exists.
+/// Returns the reason if the node must not be removed yet. Its tasks would start elsewhere without their
+/// data, although a standby copy exists.
 pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Option<String> {
     // A standby node that is down may only be rebooting.
     let replication = needed_standbys(state, node_id).find(|replication| {

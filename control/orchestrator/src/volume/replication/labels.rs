@@ -9,12 +9,14 @@ use crate::volume_data::backup_labels::{OFF, get};
 
 /// This label's value is `off`, `on`, or the replication interval.
 pub const REPLICATION: &str = "skep.volume.replication";
-/// This label holds the constraints that a standby node must meet, or [`ALL_NODES`]. On the swarm, it sets the default.
+/// This label holds the constraints that a standby node must meet, or [`ALL_NODES`]. On the swarm, it sets
+/// the default.
 pub const NODES: &str = "skep.volume.replication-nodes";
 pub const ALL_NODES: &str = "all";
 /// This label sets the maximum time for which replication may freeze the task.
 pub const PAUSE: &str = "skep.volume.replication-pause";
-/// This label sets how long the task's node must be unreachable before an automatic failover. The value may also be `never`.
+/// This label sets how long the task's node must be unreachable before an automatic failover. The value may
+/// also be `never`.
 pub const FAILOVER: &str = "skep.volume.failover";
 
 pub const DEFAULT_INTERVAL: Nanos = 60 * SECOND;

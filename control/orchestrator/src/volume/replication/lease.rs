@@ -1,8 +1,15 @@
-//! The leader's role in the leases that make automatic failover safe. Chooses the witnesses, and decides when a standby takes over. The nodes' side is in `agent/volume/src/leases/core/`.
+//! The leader's role in the leases that make automatic failover safe. Chooses the witnesses, and decides when
+//! a standby takes over. The nodes' side is in `agent/volume/src/leases/core/`.
 //!
-//! The node with the data runs its tasks only while half of the lease's *witnesses* renew the lease. Together with the node itself, they form a majority. Renewal needs no manager. A standby takes over only after more than half of the witnesses have *voted*. A witness votes once it has received nothing for the whole failover timeout, and has durably recorded that it will never renew this epoch again. The lease has then expired permanently.
+//! The node with the data runs its tasks only while half of the lease's *witnesses* renew the lease. Together
+//! with the node itself, they form a majority. Renewal needs no manager. A standby takes over only after more
+//! than half of the witnesses have *voted*. A witness votes once it has received nothing for the whole
+//! failover timeout, and has durably recorded that it will never renew this epoch again. The lease has then
+//! expired permanently.
 //!
-//! Each change of the witnesses or of the timeout begins a new *epoch*. Votes count only after the node has *armed* that epoch, which means that it has stored the new terms and no longer relies on renewals of an earlier epoch.
+//! Each change of the witnesses or of the timeout begins a new *epoch*. Votes count only after the node has
+//! *armed* that epoch, which means that it has stored the new terms and no longer relies on renewals of an
+//! earlier epoch.
 
 use skep_model::*;
 
@@ -63,7 +70,8 @@ pub fn plan(
         .filter(|lease| !needed.contains(&&lease.terms.id))
     {
         let mut failovers = failover::for_volumes(state, &lease.node_id, &lease.terms.volumes);
-        // Witnesses stop renewing a removed lease, so remove it only when its node can learn of that. A lost lease stays until the node has stopped the tasks.
+        // Witnesses stop renewing a removed lease, so remove it only when its node can learn of that. A lost
+        // lease stays until the node has stopped the tasks.
         let can_notify_node = state.is_ready(&lease.node_id)
             && !failovers.any(|volume_move| volume_move.involves(&lease.node_id));
         if can_notify_node || !state.nodes.contains_key(&lease.node_id) {
@@ -72,7 +80,8 @@ pub fn plan(
     }
 }
 
-/// Whether the standby copy was already too old at the last contact with the node. Only a user may decide to lose that many writes.
+/// Whether the standby copy was already too old at the last contact with the node. Only a user may decide to
+/// lose that many writes.
 pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, volume_move: &VolumeMove) -> bool {
     let replication = volume_move
         .recovery_point
@@ -118,9 +127,12 @@ fn next_epoch(
     })
 }
 
-/// Chooses two or four witnesses, and returns them sorted. Returns `None` if the swarm has fewer than three nodes.
+/// Chooses two or four witnesses, and returns them sorted. Returns `None` if the swarm has fewer than three
+/// nodes.
 ///
-/// Nodes that are up are preferred, and then workers over managers. Four witnesses are used only if two of them are workers. So losing all managers freezes no task as long as another worker is up. Ties go to the current witnesses, and then to the standby node.
+/// Nodes that are up are preferred, and then workers over managers. Four witnesses are used only if two of
+/// them are workers. So losing all managers freezes no task as long as another worker is up. Ties go to the
+/// current witnesses, and then to the standby node.
 fn choose_witnesses(
     state: &ClusterState,
     group: &ConsistencyGroup,

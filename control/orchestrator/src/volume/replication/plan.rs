@@ -1,6 +1,8 @@
 //! Decides which node holds each standby copy, when that node is replaced, and when a copy is removed.
 //!
-//! A copy is removed immediately only if a user has disabled replication, or if a better copy of the same volumes is complete. No copy is removed while its source is unreachable, because it may be all that is left of the data.
+//! A copy is removed immediately only if a user has disabled replication, or if a better copy of the same
+//! volumes is complete. No copy is removed while its source is unreachable, because it may be all that is
+//! left of the data.
 
 use std::collections::BTreeSet;
 
@@ -10,9 +12,11 @@ use super::lease;
 use super::policy::{self, ConsistencyGroup, Settings};
 use crate::state::ClusterState;
 
-/// How long a standby copy is kept after no task needs it. The stack may be deployed again, or its removal may have been a mistake.
+/// How long a standby copy is kept after no task needs it. The stack may be deployed again, or its removal
+/// may have been a mistake.
 const RETENTION: Nanos = 24 * 3600 * SECOND;
-/// An unreachable or failing standby node is replaced once its copy is older than both this time and three replication intervals.
+/// An unreachable or failing standby node is replaced once its copy is older than both this time and three
+/// replication intervals.
 const STALL_TIMEOUT: Nanos = 10 * 60 * SECOND;
 
 /// The maximum number of failed initial copies that are kept per group, each on the node where it failed.
@@ -85,7 +89,8 @@ fn reconcile_group(
             .iter()
             .filter(|replication| !is_stuck(state, replication, now))
     };
-    // Prefer the oldest copy, which has the longest history. But a standby node that has just come back must first catch up.
+    // Prefer the oldest copy, which has the longest history. But a standby node that has just come back must
+    // first catch up.
     let newest = replications
         .iter()
         .map(|replication| replication.standby.at)
@@ -126,7 +131,8 @@ fn is_stuck(state: &ClusterState, replication: &VolumeReplication, now: Timestam
     is_old && fails || !state.nodes.contains_key(&replication.to)
 }
 
-/// Chooses the node with the fewest standby copies among those that could run the tasks. If none could, any allowed node is used, because it still keeps the data safe.
+/// Chooses the node with the fewest standby copies among those that could run the tasks. If none could, any
+/// allowed node is used, because it still keeps the data safe.
 fn standby_node_for<'a>(
     state: &'a ClusterState,
     group: &ConsistencyGroup,

@@ -1,4 +1,5 @@
-//! Decides which volumes are replicated, how often, and why a volume is excluded. Volumes that move together are replicated together.
+//! Decides which volumes are replicated, how often, and why a volume is excluded. Volumes that move together
+//! are replicated together.
 
 use std::collections::BTreeSet;
 
@@ -31,11 +32,13 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exclusion {
     pub reason: String,
-    /// Whether a label explicitly disables replication. Other reasons may be temporary, or result from removing the service that requested replication.
+    /// Whether a label explicitly disables replication. Other reasons may be temporary, or result from
+    /// removing the service that requested replication.
     pub is_disabled: bool,
 }
 
-/// Returns the consistency groups of all nodes. Empty if replication is not requested anywhere and no standby copy is left.
+/// Returns the consistency groups of all nodes. Empty if replication is not requested anywhere and no standby
+/// copy is left.
 pub fn all_groups(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
     let wants_replication =
         |spec: &ServiceSpec| labels::is_enabled(spec) || labels::failover_timeout(spec).is_some();

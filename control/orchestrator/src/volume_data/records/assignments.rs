@@ -1,4 +1,5 @@
-//! Builds a node's volume assignments: the markers to expect, and what to do if the data has a different marker.
+//! Builds a node's volume assignments: the markers to expect, and what to do if the data has a different
+//! marker.
 
 use skep_model::*;
 
@@ -49,7 +50,8 @@ fn volume_assignment(state: &ClusterState, record: &VolumeRecord) -> VolumeAssig
     }
 }
 
-/// Returns a user-facing reason if the volume must not be used. The check is cheap for a volume that is in place.
+/// Returns a user-facing reason if the volume must not be used. The check is cheap for a volume that is in
+/// place.
 pub fn blocked_reason(state: &ClusterState, record: &VolumeRecord) -> Option<String> {
     if !may_be_outdated(state, record) && !record.state().is_unavailable() {
         return None;

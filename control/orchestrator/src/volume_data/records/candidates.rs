@@ -1,4 +1,5 @@
-//! Explains to users why the tasks of a volume are waiting, and lists the data that `skep volume choose` offers.
+//! Explains to users why the tasks of a volume are waiting, and lists the data that `skep volume choose`
+//! offers.
 
 use skep_model::*;
 
@@ -19,7 +20,8 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// Formats the candidate, with the data's age if `now` is set. Pass `None` for text that is stored: it then shows a timestamp, which does not go stale.
+    /// Formats the candidate, with the data's age if `now` is set. Pass `None` for text that is stored: it
+    /// then shows a timestamp, which does not go stale.
     pub fn describe(&self, now: Option<Timestamp>) -> String {
         let when = match (self.at, now) {
             (Some(at), Some(now)) => format!(", {} old", format_age(now.saturating_sub(at) / SECOND)),
@@ -33,7 +35,8 @@ impl Candidate {
     }
 }
 
-/// Lists the candidates for the volume: first the data on nodes, then the standby copy, the backup, and `empty`.
+/// Lists the candidates for the volume: first the data on nodes, then the standby copy, the backup, and
+/// `empty`.
 pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
     let mut all = Vec::new();
     let mut add = |name: String, description: &str, at| {

@@ -9,7 +9,8 @@ use crate::state::ClusterState;
 pub enum Decision<'a> {
     /// The tasks may start: the volumes have valid data, or its source is already decided.
     Start,
-    /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each volume gets a new generation that starts from its backup, or empty if it has none.
+    /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each volume
+    /// gets a new generation that starts from its backup, or empty if it has none.
     Recover(Vec<&'a VolumeRecord>),
     /// The tasks wait because of this volume.
     Wait(&'a VolumeRecord, Reason<'a>),
@@ -27,7 +28,8 @@ pub enum Reason<'a> {
     Unavailable,
     /// The data is unavailable, and its backup is from a different time than the data of the given volume.
     Inconsistent(&'a VolumeRecord),
-    /// The backup would be restored, but every node already uses another volume of that name. Only `placement.rs` returns this reason.
+    /// The backup would be restored, but every node already uses another volume of that name. Only
+    /// `placement.rs` returns this reason.
     NoFreeNode,
 }
 
@@ -85,7 +87,8 @@ pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether the node may adopt what is on its disk. That requires that no other data of the volume is known, or can still turn up.
+/// Whether the node may adopt what is on its disk. That requires that no other data of the volume is known,
+/// or can still turn up.
 pub fn may_adopt(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.is_established && !may_be_outdated(state, record) && !lookup::is_protected(state, record)
 }

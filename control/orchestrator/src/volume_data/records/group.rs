@@ -1,4 +1,5 @@
-//! Finds the volumes that belong together because tasks mount several of them. They must stay on one node, and their data must be from the same point in time.
+//! Finds the volumes that belong together because tasks mount several of them. They must stay on one node,
+//! and their data must be from the same point in time.
 
 use skep_model::*;
 
@@ -73,7 +74,8 @@ impl<'a> VolumeGroup<'a> {
         }
     }
 
-    /// Whether a backup may replace the volume's data. Labels can disable that, and stale data can break clustered software.
+    /// Whether a backup may replace the volume's data. Labels can disable that, and stale data can break
+    /// clustered software.
     pub fn uses_backups(&self, record: &VolumeRecord) -> bool {
         let writers: Vec<(&Service, &Task)> = (self.tasks.iter())
             .filter(|task| local::written_by(self.state, task).contains(&record.name))

@@ -13,7 +13,8 @@ const REJOIN_TOLERANCE: Nanos = 60 * SECOND;
 /// A local volume or labelled directory that a task mounts.
 pub struct LocalMount {
     pub name: String,
-    /// Whether the volume belongs to the task's slot, on whichever node. If false, each node has its own volume, as for a global service.
+    /// Whether the volume belongs to the task's slot, on whichever node. If false, each node has its own
+    /// volume, as for a global service.
     pub follows_slot: bool,
     /// Whether the volume needs a record. It does not if the task only reads it, or if it is a cache.
     pub needs_record: bool,
@@ -63,7 +64,8 @@ pub fn slot_volumes<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeR
         .collect()
 }
 
-/// Returns the volumes that determine where the task runs: those of its slot, and those that it shares with another service or inherits.
+/// Returns the volumes that determine where the task runs: those of its slot, and those that it shares with
+/// another service or inherits.
 pub fn task_records<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
     let mut records = slot_volumes(state, task);
     for mount in mounts(state, task) {
@@ -86,7 +88,8 @@ pub fn task_records<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeR
     records
 }
 
-/// Returns the only volume of this name, if the task may use it. Replicas that mount the same name each get their own volume.
+/// Returns the only volume of this name, if the task may use it. Replicas that mount the same name each get
+/// their own volume.
 fn shared_volume<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option<&'a VolumeRecord> {
     let mut records = local::named(state, name).filter(|record| has_history(state, record));
     let record = records.next().filter(|_| records.next().is_none())?;
@@ -98,7 +101,8 @@ fn shared_volume<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option
     (is_allowed && !is_taken && local::exclusive_volumes(state, task).contains(name)).then_some(record)
 }
 
-/// Returns the node's volume of this name, or else the lost volume of an earlier node with the same host name.
+/// Returns the node's volume of this name, or else the lost volume of an earlier node with the same host
+/// name.
 fn host_volume<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
     let hostname = node_name(state.nodes.get(node_id)?);
     local::record(state, node_id, name).or_else(|| {
@@ -148,7 +152,8 @@ pub fn live_tasks<'a>(state: &'a ClusterState, record: &'a VolumeRecord) -> impl
     local::live_users(state, &record.node_id, std::slice::from_ref(&record.name))
 }
 
-/// Whether a task of one of the volume's users should still run on this node, although the data has moved away.
+/// Whether a task of one of the volume's users should still run on this node, although the data has moved
+/// away.
 pub fn has_stray_task(state: &ClusterState, record: &VolumeRecord, node_id: &str) -> bool {
     let mut tasks = local::live_users(state, node_id, std::slice::from_ref(&record.name));
     node_id != record.node_id
@@ -159,7 +164,8 @@ pub fn is_lost(state: &ClusterState, record: &VolumeRecord) -> bool {
     !state.nodes.contains_key(&record.node_id)
 }
 
-/// Whether the volume's users must run on its node. A volume on which no task has ever run does not pin a task that fails to start.
+/// Whether the volume's users must run on its node. A volume on which no task has ever run does not pin a
+/// task that fails to start.
 pub fn is_pinned(state: &ClusterState, record: &VolumeRecord) -> bool {
     let is_in_use = || state.may_run(&record.node_id) && live_tasks(state, record).next().is_some();
     !is_lost(state, record) && (record.has_data() || is_being_replaced(state, record) || is_in_use())
@@ -204,12 +210,14 @@ pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
 }
 
-/// Whether the replica is newer than the recorded data. If the recorded generation had no data yet when the state was saved, a replica of that same generation counts too. It may have been placed on any node since.
+/// Whether the replica is newer than the recorded data. If the recorded generation had no data yet when the
+/// state was saved, a replica of that same generation counts too. It may have been placed on any node since.
 pub fn is_newer(record: &VolumeRecord, replica: &VolumeReplica) -> bool {
     replica.marker.generation >= record.generation + u64::from(record.has_data())
 }
 
-/// Returns the newest replica that is ahead of an unverified record. It stems from history that the managers have lost.
+/// Returns the newest replica that is ahead of an unverified record. It stems from history that the managers
+/// have lost.
 pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
     let replicas = record.replicas.iter();
     replicas
@@ -217,7 +225,8 @@ pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
         .max_by_key(|replica| replica.marker.generation)
 }
 
-/// Returns the valid data on a host that has rejoined as a new node. A node that joined while the old one was still up is a clone, and its data is stale.
+/// Returns the valid data on a host that has rejoined as a new node. A node that joined while the old one was
+/// still up is a clone, and its data is stale.
 pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> Option<&'a VolumeReplica> {
     let lost_at = match state.nodes.get(&record.node_id) {
         Some(node) if node.state() == NodeState::Down => node.down_since,
@@ -236,7 +245,8 @@ pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> O
     })
 }
 
-/// Returns the volume that has replaced `lost` in this swarm. It has the same name, and shares a user or the host with it.
+/// Returns the volume that has replaced `lost` in this swarm. It has the same name, and shares a user or the
+/// host with it.
 pub fn successor<'a>(state: &'a ClusterState, lost: &VolumeRecord) -> Option<&'a VolumeRecord> {
     local::named(state, &lost.name).find(|other| match lost.users.is_empty() {
         true => other.hostname == lost.hostname,

@@ -1,4 +1,5 @@
-//! The node's part of the decision: compares the state on disk with a [`VolumeAssignment`]. `agent/volume/src/identity/` reads the disk, and executes the steps.
+//! The node's part of the decision: compares the state on disk with a [`VolumeAssignment`].
+//! `agent/volume/src/identity/` reads the disk, and executes the steps.
 
 use skep_model::*;
 

@@ -12,7 +12,8 @@ use crate::volume_data::local::{self, NodeExclusion};
 
 #[derive(Default)]
 pub struct DataPlacement<'a> {
-    /// Whether the task has recorded volumes. If so, they determine its node, rather than the history of its slot.
+    /// Whether the task has recorded volumes. If so, they determine its node, rather than the history of its
+    /// slot.
     pub is_recorded: bool,
     /// The only node that may run the task.
     pub node_id: Option<&'a str>,
@@ -139,7 +140,8 @@ fn needs_restore(group: &VolumeGroup, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether `other` belongs only to replicas of the same services as `record`, and these replicas were removed by scaling down.
+/// Whether `other` belongs only to replicas of the same services as `record`, and these replicas were removed
+/// by scaling down.
 fn is_spare(state: &ClusterState, other: &VolumeRecord, record: &VolumeRecord) -> bool {
     let service_id = |user: &String| lookup::slot_of(state, user).map(|(service, _)| &service.id);
     let is_gone = |user: &String| {

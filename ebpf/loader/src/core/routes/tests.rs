@@ -118,8 +118,8 @@ impl Scenario {
         max_hops
     }
 
-    /// Whether the search cannot find the flow, so that the flow depends on its announcement. docs/reference/limits.md
-    /// lists these cases.
+    /// Whether the search cannot find the flow, so that the flow depends on its announcement.
+    /// docs/reference/limits.md lists these cases.
     fn needs_route(&self, flow: &Flow) -> bool {
         let is_entry_silent = self.swarm.marks.get(&flow.entry) == Some(&MARK_SILENT);
         self.swarm.delegated.contains(&flow.key) || (is_entry_silent && flow.packet == Packet::Datagram)

@@ -51,8 +51,8 @@ pub static LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue> = HashMap::pinne
 #[map]
 pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> =
     HashMap::pinned(MAX_PUBLISHED, BPF_F_NO_PREALLOC);
-/// Entries are allocated on demand. The capacity is twice the managers' limit (`control/orchestrator/src/network/allow_list.rs`),
-/// because new sets are written beside the old ones.
+/// Entries are allocated on demand. The capacity is twice the managers' limit
+/// (`control/orchestrator/src/network/allow_list.rs`), because new sets are written beside the old ones.
 #[map]
 pub static ALLOWED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
 #[map]

@@ -1,6 +1,6 @@
 //! Leaves connections to the node's firewall while a port's service still runs in Docker Swarm: the firewall
-//! passes them on to other hosts (`agent/migrate/src/port_forwarding.rs`). When the routing mesh takes the port over, the TCP
-//! connections that were seen until then stay there.
+//! passes them on to other hosts (`agent/migrate/src/port_forwarding.rs`). When the routing mesh takes the
+//! port over, the TCP connections that were seen until then stay there.
 
 use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::published::{PASSED, WAS_PASSED};

@@ -1,4 +1,5 @@
-//! Tests ordering, renewal and removal of certificates with random histories. A name must never be in two orders.
+//! Tests ordering, renewal and removal of certificates with random histories. A name must never be in two
+//! orders.
 
 use std::sync::Arc;
 
@@ -485,7 +486,8 @@ fn name_sets() -> impl Strategy<Value = Vec<String>> {
 }
 
 proptest! {
-    /// With any changes of services and any failing names, no name is in two orders at once, and every obtainable certificate is issued.
+    /// With any changes of services and any failing names, no name is in two orders at once, and every
+    /// obtainable certificate is issued.
     #[test]
     fn all_that_is_wanted_comes(rounds in prop::collection::vec((name_sets(), 0usize..8, 1i64..100), 1..12)) {
         let mut swarm = Swarm::default();

@@ -1,4 +1,5 @@
-//! Tests the normalization of request targets and host names. `tests/gateway/attacks.rs` tests refused requests with raw bytes.
+//! Tests the normalization of request targets and host names. `tests/gateway/attacks.rs` tests refused
+//! requests with raw bytes.
 
 use super::*;
 

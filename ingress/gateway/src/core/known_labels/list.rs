@@ -19,7 +19,8 @@ pub enum Support {
     Yes,
     /// The label does less than in Traefik, or nothing, which does no harm.
     Partly,
-    /// A router, service or middleware with this label is closed or not served, because it would not do what its owner wants.
+    /// A router, service or middleware with this label is closed or not served, because it would not do what
+    /// its owner wants.
     No,
     /// A label of Traefik v1. Users are shown what to write instead.
     V1,

@@ -1,4 +1,5 @@
-//! Groups labels by subject, using the list of known labels ([`supported`]). Reports unknown, unsupported and duplicate labels.
+//! Groups labels by subject, using the list of known labels ([`supported`]). Reports unknown, unsupported and
+//! duplicate labels.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,7 +96,8 @@ pub fn group_labels(labels: &Labels) -> GroupedLabels {
     }
 }
 
-/// Disables a router, service or middleware that has an unknown label. The label could be a misspelt `middlewares`, and the route would then be served without its password check.
+/// Disables a router, service or middleware that has an unknown label. The label could be a misspelt
+/// `middlewares`, and the route would then be served without its password check.
 fn refuse(groups: &mut [BTreeMap<String, LabelGroup>; 3], key: &str) {
     let (section, name, field) = known_labels::parts(key);
     let group = match section {

@@ -1,4 +1,5 @@
-//! Parses label values (strings, booleans, numbers, lists, durations) as Traefik does (`traefik/paerser`: `parser/element_fill.go`).
+//! Parses label values (strings, booleans, numbers, lists, durations) as Traefik does (`traefik/paerser`:
+//! `parser/element_fill.go`).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +8,8 @@ use std::time::Duration;
 
 use skep_model::duration::parse_go;
 
-/// Label values by key. The key is the part of the label after the user-chosen name, in lower case, such as `basicauth.users`.
+/// Label values by key. The key is the part of the label after the user-chosen name, in lower case, such as
+/// `basicauth.users`.
 pub type Fields = BTreeMap<String, String>;
 
 /// Reads values and remembers which were read, so that no option of a middleware is ignored silently.

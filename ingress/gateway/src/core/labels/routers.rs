@@ -1,5 +1,6 @@
-//! Reads `traefik.http.routers.NAME.*`, and adds Traefik's defaults (`pkg/provider/configuration.go`). A service without a router gets
-//! a default router. The default rule uses the service's name. If the labels define only one service, the routers use that service.
+//! Reads `traefik.http.routers.NAME.*`, and adds Traefik's defaults (`pkg/provider/configuration.go`). A
+//! service without a router gets a default router. The default rule uses the service's name. If the labels
+//! define only one service, the routers use that service.
 
 use std::sync::Arc;
 
@@ -140,8 +141,8 @@ fn router(service: &str, named: &LabelGroup, link: &ServiceRef, problems: &mut V
     }
 }
 
-/// Refuses TLS options other than `default`. They are defined in Traefik's files and may demand client certificates, so ignoring them
-/// could open a service.
+/// Refuses TLS options other than `default`. They are defined in Traefik's files and may demand client
+/// certificates, so ignoring them could open a service.
 fn tls_options(options: &Options<'_>) -> Option<String> {
     let name = options
         .text("tls.options")

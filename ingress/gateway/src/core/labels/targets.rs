@@ -1,4 +1,5 @@
-//! Reads the labels `traefik.http.services.NAME.loadbalancer.*`. They set a service's port and how the gateway talks to its tasks.
+//! Reads the labels `traefik.http.services.NAME.loadbalancer.*`. They set a service's port and how the
+//! gateway talks to its tasks.
 
 use sha1::{Digest, Sha1};
 
@@ -6,7 +7,8 @@ use super::group::LabelGroup;
 use super::options::Options;
 use crate::core::problem::{Problem, Severity};
 
-/// A service in Traefik's sense, which routers refer to. One swarm service can have several, with different ports.
+/// A service in Traefik's sense, which routers refer to. One swarm service can have several, with different
+/// ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetSpec {
     pub name: String,
@@ -34,7 +36,8 @@ pub struct Sticky {
     pub attributes: String,
 }
 
-/// Parses the targets of a service. `name` is the name of the swarm service. `port` is the value of `skep.http.port`, the default for all targets.
+/// Parses the targets of a service. `name` is the name of the swarm service. `port` is the value of
+/// `skep.http.port`, the default for all targets.
 pub fn parse(
     name: &str,
     mut services: Vec<LabelGroup>,
@@ -75,7 +78,8 @@ fn target(service: &LabelGroup, options: &Options<'_>, port: Option<&str>) -> Re
         return Err(reason.clone());
     }
     let Some(port) = options.text("server.port").or(port) else {
-        // This is not reported as a problem here: each router that uses the target shows the reason in its state.
+        // This is not reported as a problem here: each router that uses the target shows the reason in its
+        // state.
         let reason = format!(
             "its service has no port: write `{}.loadbalancer.server.port=80`, or whichever it is",
             service.label
@@ -101,7 +105,8 @@ fn target(service: &LabelGroup, options: &Options<'_>, port: Option<&str>) -> Re
     })
 }
 
-/// Parses the sticky cookie options like Traefik's `pkg/server/service/loadbalancer/sticky.go`. The attributes are in the order of Go's `http.Cookie`.
+/// Parses the sticky cookie options like Traefik's `pkg/server/service/loadbalancer/sticky.go`. The
+/// attributes are in the order of Go's `http.Cookie`.
 fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String> {
     let is_off = |name| {
         options
@@ -153,7 +158,8 @@ fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String
         }
     });
     let name = match text("name")? {
-        // The default name is a hash of the service's name, so that services behind one host have different cookies.
+        // The default name is a hash of the service's name, so that services behind one host have different
+        // cookies.
         "" => {
             let hash = Sha1::digest(service.as_bytes());
             format!("_{}", hex::encode(&hash[..3]))

@@ -1,5 +1,5 @@
-//! Labels of Traefik v1, such as `traefik.frontend.rule=Host:shop.example.com` and `traefik.port=80`. They have no effect, but users
-//! are shown which labels to write instead.
+//! Labels of Traefik v1, such as `traefik.frontend.rule=Host:shop.example.com` and `traefik.port=80`. They
+//! have no effect, but users are shown which labels to write instead.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use crate::feed::Labels;
 /// The labels of one route, by key without `traefik.` or `traefik.NAME.`, such as `frontend.rule`.
 type Segment<'a> = BTreeMap<String, &'a str>;
 
-/// Returns a problem that suggests the current labels, or `None` if the service has no Traefik v1 label. `service` is the normalized name.
+/// Returns a problem that suggests the current labels, or `None` if the service has no Traefik v1 label.
+/// `service` is the normalized name.
 pub fn translate(service: &str, labels: &Labels, has_routers: bool) -> Option<Problem> {
     let mut segments: BTreeMap<String, Segment<'_>> = BTreeMap::new();
     let mut first = None;
@@ -114,7 +115,8 @@ fn modern_labels(name: &str, segment: &Segment<'_>) -> Vec<String> {
     lines
 }
 
-/// Translates a rule such as `Host:a.com,b.com;PathPrefixStrip:/api` to the current syntax. Also returns the prefixes to strip.
+/// Translates a rule such as `Host:a.com,b.com;PathPrefixStrip:/api` to the current syntax. Also returns the
+/// prefixes to strip.
 fn rule(text: &str) -> (String, Vec<&str>) {
     let mut stripped = Vec::new();
     let mut parts = Vec::new();

@@ -1,4 +1,5 @@
-//! The `ipallowlist` middleware (formerly `ipwhitelist`). Only clients with listed addresses pass; all others get 403.
+//! The `ipallowlist` middleware (formerly `ipwhitelist`). Only clients with listed addresses pass; all others
+//! get 403.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The `basicauth` middleware, which requires a user name and a password (RFC 7617). `basic_auth/hash.rs` reports the error "is no
-//! hash of a password".
+//! The `basicauth` middleware, which requires a user name and a password (RFC 7617). `basic_auth/hash.rs`
+//! reports the error "is no hash of a password".
 
 mod hash;
 
@@ -34,7 +34,8 @@ struct BasicAuth {
 
 struct User {
     hash: Hash,
-    /// The fingerprint of the correct password, once it has been verified. Checking the hash takes milliseconds, and browsers send the password with each request.
+    /// The fingerprint of the correct password, once it has been verified. Checking the hash takes
+    /// milliseconds, and browsers send the password with each request.
     fingerprint: OnceLock<[u64; 2]>,
 }
 

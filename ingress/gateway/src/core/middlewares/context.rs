@@ -24,7 +24,8 @@ pub trait Middleware: Debug + Send + Sync {
     /// Changes the response. Called only if this middleware let the request pass.
     fn response(&self, _passed: &mut ResponseContext<'_>) {}
 
-    /// Whether the middleware restricts which clients may pass. Its router then matches every spelling of its path; see [`path`].
+    /// Whether the middleware restricts which clients may pass. Its router then matches every spelling of its
+    /// path; see [`path`].
     fn restricts_access(&self) -> bool {
         false
     }
@@ -39,7 +40,8 @@ pub trait Middleware: Debug + Send + Sync {
         false
     }
 
-    /// Resolves the other services that the middleware's labels name. Returns `None` if they name none. The error is a message for users.
+    /// Resolves the other services that the middleware's labels name. Returns `None` if they name none. The
+    /// error is a message for users.
     fn bind(&self, _scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
         None
     }
@@ -56,7 +58,8 @@ pub struct Scope<'a> {
 #[derive(Debug)]
 pub struct BoundMiddleware {
     pub middleware: Arc<dyn Middleware>,
-    /// Identifies what the names resolved to. Two middlewares with equal labels are equivalent only if this is equal too.
+    /// Identifies what the names resolved to. Two middlewares with equal labels are equivalent only if this
+    /// is equal too.
     pub resolved_to: String,
     pub warning: Option<String>,
 }
@@ -124,8 +127,8 @@ impl RequestContext<'_> {
         }
     }
 
-    /// As [`RequestContext::set_path`], for the remainder of a client's path. If the remainder is not a clean path, as when `/api` is taken from
-    /// `/api../x`, the client gets 400, as in Traefik.
+    /// As [`RequestContext::set_path`], for the remainder of a client's path. If the remainder is not a clean
+    /// path, as when `/api` is taken from `/api../x`, the client gets 400, as in Traefik.
     pub fn set_checked_path(&mut self, rest: &str) -> Flow {
         let rest = if rest.starts_with('/') {
             Cow::Borrowed(rest)
@@ -142,8 +145,8 @@ impl RequestContext<'_> {
         self.changes.headers.push(edit);
     }
 
-    /// Removes the client's headers whose names the service trusts to identify the client. Names with underscores count too, because CGI
-    /// programs read `Remote_User` as `Remote-User`.
+    /// Removes the client's headers whose names the service trusts to identify the client. Names with
+    /// underscores count too, because CGI programs read `Remote_User` as `Remote-User`.
     pub fn remove_client_headers(&mut self, is_trusted_name: impl Fn(&str) -> bool) {
         let headers = self.headers();
         let names = headers

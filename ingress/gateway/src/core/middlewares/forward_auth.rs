@@ -1,5 +1,5 @@
-//! The `forwardauth` middleware. It asks another service, such as Authelia or oauth2-proxy, whether a request may pass. It follows
-//! Traefik's `pkg/middlewares/auth/forward.go`.
+//! The `forwardauth` middleware. It asks another service, such as Authelia or oauth2-proxy, whether a request
+//! may pass. It follows Traefik's `pkg/middlewares/auth/forward.go`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::core::request::{HeaderEdit, Reply, Subrequest, Subresponse, edited, h
 use crate::core::settings::Settings;
 use crate::feed::Host;
 
-/// Headers that apply to only one connection or one body. They are neither sent to the authentication service nor copied from its response.
+/// Headers that apply to only one connection or one body. They are neither sent to the authentication service
+/// nor copied from its response.
 const HOP_BY_HOP_HEADERS: [HeaderName; 9] = [
     CONNECTION,
     header::CONTENT_LENGTH,
@@ -70,7 +71,8 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         host: None,
         request_headers: names("authrequestheaders")?,
         response_headers: names("authresponseheaders")?,
-        // Match case-insensitively: Traefik compares header names as `X-Auth-User`, but here they are `x-auth-user`.
+        // Match case-insensitively: Traefik compares header names as `X-Auth-User`, but here they are
+        // `x-auth-user`.
         response_pattern: response_pattern
             .map(|text| pattern::compile(text, true))
             .transpose()?,
@@ -189,7 +191,8 @@ impl ForwardAuth {
             ("x-forwarded-uri", pass.path_and_query().to_string()),
         ];
         for (name, value) in forwarded {
-            // Only the path could contain characters that are invalid in a header, and those are already encoded.
+            // Only the path could contain characters that are invalid in a header, and those are already
+            // encoded.
             if let Ok(value) = HeaderValue::from_str(&value) {
                 headers.insert(HeaderName::from_static(name), value);
             }
@@ -221,7 +224,8 @@ impl ForwardAuth {
         }
     }
 
-    /// Copies the identity headers from the authentication service's response to the request, and removes any that the client sent itself.
+    /// Copies the identity headers from the authentication service's response to the request, and removes any
+    /// that the client sent itself.
     fn admit(&self, pass: &mut RequestContext<'_>, response: &HeaderMap) {
         let is_listed = |name: &str| {
             let matches_pattern = self
@@ -270,7 +274,8 @@ impl ForwardAuth {
         }
     }
 
-    /// Resolves `location` against the authentication service's address (RFC 3986, 5.2, without dot segments).
+    /// Resolves `location` against the authentication service's address (RFC 3986, 5.2, without dot
+    /// segments).
     fn absolute(&self, location: &str) -> String {
         let scheme = self.address.scheme_str().unwrap_or("http");
         let authority = self
@@ -294,8 +299,8 @@ impl ForwardAuth {
     }
 }
 
-/// Whether proxies use this header to describe the client's request. A client could lie in such a header: Authelia, for example, trusts
-/// `X-Original-URL`.
+/// Whether proxies use this header to describe the client's request. A client could lie in such a header:
+/// Authelia, for example, trusts `X-Original-URL`.
 fn is_forwarding(name: &HeaderName) -> bool {
     let name = name.as_str().replace('_', "-");
     name.starts_with("x-forwarded-")

@@ -1,4 +1,6 @@
-//! The `headers` middleware, which adds and removes headers of requests and responses. It also handles security headers such as `Strict-Transport-Security`, and CORS (`headers/cors.rs`). It follows Traefik's `pkg/middlewares/headers`.
+//! The `headers` middleware, which adds and removes headers of requests and responses. It also handles
+//! security headers such as `Strict-Transport-Security`, and CORS (`headers/cors.rs`). It follows Traefik's
+//! `pkg/middlewares/headers`.
 
 mod cors;
 

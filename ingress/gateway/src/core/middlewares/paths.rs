@@ -1,4 +1,5 @@
-//! Middlewares that rewrite a request's path: `addprefix`, `stripprefix`, `stripprefixregex`, `replacepath` and `replacepathregex`.
+//! Middlewares that rewrite a request's path: `addprefix`, `stripprefix`, `stripprefixregex`, `replacepath`
+//! and `replacepathregex`.
 
 use std::sync::Arc;
 

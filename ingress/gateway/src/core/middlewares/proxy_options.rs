@@ -1,4 +1,5 @@
-//! Middlewares that control how the proxy sends a request and its response, such as `compress`, `buffering` and `retry`.
+//! Middlewares that control how the proxy sends a request and its response, such as `compress`, `buffering`
+//! and `retry`.
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ pub fn compress(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middlewar
     }))
 }
 
-/// Builds a no-op for `contenttype` and `circuitbreaker`. Traefik acts on them, but this gateway does not need to.
+/// Builds a no-op for `contenttype` and `circuitbreaker`. Traefik acts on them, but this gateway does not
+/// need to.
 pub fn noop(_: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(ProxyOption::Noop))
 }

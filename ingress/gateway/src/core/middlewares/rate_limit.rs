@@ -1,5 +1,6 @@
-//! The `ratelimit` middleware, which limits the requests per second from each source. Excess requests get 429. The counting follows
-//! Traefik's `pkg/middlewares/ratelimiter`. Where Traefik would briefly delay a request, this gateway passes it at once.
+//! The `ratelimit` middleware, which limits the requests per second from each source. Excess requests get 429.
+//! The counting follows Traefik's `pkg/middlewares/ratelimiter`. Where Traefik would briefly delay a request,
+//! this gateway passes it at once.
 
 use std::collections::HashMap;
 use std::hash::RandomState;
@@ -16,7 +17,8 @@ use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::settings::Settings;
 
-/// The buckets are split into this many maps, so that requests of different sources seldom wait for each other.
+/// The buckets are split into this many maps, so that requests of different sources seldom wait for each
+/// other.
 const SHARDS: usize = 16;
 
 /// Max number of sources that are tracked, across all shards.
@@ -92,9 +94,11 @@ impl RateLimit {
         }
         if buckets.len() >= MAX_SOURCES / SHARDS {
             buckets.retain(|_, bucket| self.tokens_at(bucket, now) < self.burst);
-            // An attacker may be using very many addresses. Free enough room now, so that not every request has to scan the map.
+            // An attacker may be using very many addresses. Free enough room now, so that not every request
+            // has to scan the map.
             if buckets.len() > MAX_SOURCES / SHARDS / 2 {
-                // Evict the fuller half of the buckets, whose sources have been idle longest or sent least. The others stay limited.
+                // Evict the fuller half of the buckets, whose sources have been idle longest or sent least.
+                // The others stay limited.
                 let mut levels: Vec<f64> = buckets
                     .values()
                     .map(|bucket| self.tokens_at(bucket, now))

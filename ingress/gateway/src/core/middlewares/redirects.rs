@@ -1,4 +1,5 @@
-//! The middlewares `redirectscheme` (for example, HTTP to HTTPS) and `redirectregex` (for example, www.example.com to example.com).
+//! The middlewares `redirectscheme` (for example, HTTP to HTTPS) and `redirectregex` (for example,
+//! www.example.com to example.com).
 
 use std::sync::Arc;
 
@@ -72,8 +73,8 @@ impl Middleware for RedirectScheme {
         let host = &authority[..authority.len() - port.len()];
         let is_default_port = matches!((current, port), ("http", ":80") | ("https", ":443"));
         let port = if is_default_port { "" } else { port };
-        // Unlike Traefik, ignore the port unless the label names one. Over HTTP/2 the client's port may be unknown, and redirects would
-        // loop.
+        // Unlike Traefik, ignore the port unless the label names one. Over HTTP/2 the client's port may be
+        // unknown, and redirects would loop.
         if current == self.scheme && (port == self.port || !self.has_port) {
             return Flow::Next;
         }
@@ -104,7 +105,8 @@ impl Middleware for RedirectRegex {
     }
 }
 
-/// Builds a redirect. Methods other than GET get 307 or 308, so that clients repeat the request with the same method and body.
+/// Builds a redirect. Methods other than GET get 307 or 308, so that clients repeat the request with the same
+/// method and body.
 fn redirect(pass: &RequestContext<'_>, url: &str, is_permanent: bool) -> Flow {
     let status = match (pass.request.method == Method::GET, is_permanent) {
         (true, true) => StatusCode::MOVED_PERMANENTLY,

@@ -1,5 +1,6 @@
-//! Stores all middlewares that labels define. Middlewares from the gateway's settings (`Feed::settings`) correspond to Traefik's
-//! `@file`. The others come from the labels of services. `resolve.rs` looks middlewares up by name.
+//! Stores all middlewares that labels define. Middlewares from the gateway's settings (`Feed::settings`)
+//! correspond to Traefik's `@file`. The others come from the labels of services. `resolve.rs` looks
+//! middlewares up by name.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -59,7 +60,8 @@ pub enum Kind {
 }
 
 impl Registry {
-    /// Builds the registry. Unchanged middlewares are reused from `former`, with their counters and caches. `target` resolves a target's name, as used by a given service, to its key.
+    /// Builds the registry. Unchanged middlewares are reused from `former`, with their counters and caches.
+    /// `target` resolves a target's name, as used by a given service, to its key.
     pub fn new(
         definitions: &[Definition<'_>],
         settings: &Settings,

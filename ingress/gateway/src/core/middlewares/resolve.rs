@@ -1,9 +1,9 @@
-//! Finds the middlewares that a label names. The search begins in the service that has the label, and continues in that service's
-//! stack. Last come all other services and the gateway. If several middlewares match, they must behave alike; otherwise the name is
-//! ambiguous.
+//! Finds the middlewares that a label names. The search begins in the service that has the label, and
+//! continues in that service's stack. Last come all other services and the gateway. If several middlewares
+//! match, they must behave alike; otherwise the name is ambiguous.
 //!
-//! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` prefers a service's middleware. A name that the managers have
-//! bound to its stack is never looked up in other stacks.
+//! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` prefers a service's middleware. A name that
+//! the managers have bound to its stack is never looked up in other stacks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -68,10 +68,12 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Resolves the names in a router's `middlewares` label, in order. `owners` are the services that define the router.
+    /// Resolves the names in a router's `middlewares` label, in order. `owners` are the services that define
+    /// the router.
     ///
     /// # Errors
-    /// Returns a message for users if a middleware is missing, invalid or ambiguous. The router must then reject all requests.
+    /// Returns a message for users if a middleware is missing, invalid or ambiguous. The router must then
+    /// reject all requests.
     pub fn resolve(
         &mut self,
         names: &[String],

@@ -1,8 +1,8 @@
-//! Identifies the sender of a request by its address (`ipstrategy`), or by a header or the host name (`sourcecriterion`). This follows
-//! Traefik's `pkg/ip/strategy.go` and `pkg/middlewares/extractor.go`.
+//! Identifies the sender of a request by its address (`ipstrategy`), or by a header or the host name
+//! (`sourcecriterion`). This follows Traefik's `pkg/ip/strategy.go` and `pkg/middlewares/extractor.go`.
 //!
-//! `X-Forwarded-For` is used only if the connection comes from a proxy in the setting `skep.gateway.trusted-ips`. Anybody else could
-//! write any address into that header.
+//! `X-Forwarded-For` is used only if the connection comes from a proxy in the setting
+//! `skep.gateway.trusted-ips`. Anybody else could write any address into that header.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
@@ -95,7 +95,8 @@ impl IpStrategy {
         Ok(IpStrategy { selector, ipv6_bits })
     }
 
-    /// Returns the client's address. `None` if the strategy needs `X-Forwarded-For`, but the address is missing there or the peer is not trusted.
+    /// Returns the client's address. `None` if the strategy needs `X-Forwarded-For`, but the address is
+    /// missing there or the peer is not trusted.
     pub fn address(&self, pass: &RequestContext<'_>) -> Option<IpAddr> {
         const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
         let peer = pass.request.client;

@@ -1,5 +1,5 @@
-//! Translates a regular expression from Go's syntax to that of the crate `regex`. The two differ in classes, escapes, braces, flags and
-//! the names of groups. Invalid syntax is passed on, so that the crate reports it.
+//! Translates a regular expression from Go's syntax to that of the crate `regex`. The two differ in classes,
+//! escapes, braces, flags and the names of groups. Invalid syntax is passed on, so that the crate reports it.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +81,8 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Translates what follows `[`. Go has no nested classes and no set operators, and a `-` that forms no range is a literal.
+    /// Translates what follows `[`. Go has no nested classes and no set operators, and a `-` that forms no
+    /// range is a literal.
     fn class(&mut self) -> String {
         let mut class = if self.take("^") { "[^" } else { "[" }.to_string();
         while let Some(item) = self

@@ -1,8 +1,9 @@
-//! Percent-encodes the request targets in the frames that an HTTP/2 client sends (RFC 9113, 4.1 and 6.2; RFC 7541, 6).
+//! Percent-encodes the request targets in the frames that an HTTP/2 client sends (RFC 9113, 4.1 and 6.2; RFC
+//! 7541, 6).
 //!
-//! This code changes a `:path` only if the client keeps it out of the HPACK table, as curl and all other users of nghttp2 do. Encoding
-//! makes a path longer. In the table, the longer path would push out entries that the client still relies on. Anything that this code
-//! does not understand passes unchanged.
+//! This code changes a `:path` only if the client keeps it out of the HPACK table, as curl and all other
+//! users of nghttp2 do. Encoding makes a path longer. In the table, the longer path would push out entries
+//! that the client still relies on. Anything that this code does not understand passes unchanged.
 
 use super::{RequestLine, huffman};
 
@@ -88,7 +89,8 @@ fn payload_len(frame: &[u8]) -> usize {
     u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize
 }
 
-/// Returns the frame with its `:path` percent-encoded, or `None` if it needs no change. For frames other than HEADERS, `frame` is only the frame header.
+/// Returns the frame with its `:path` percent-encoded, or `None` if it needs no change. For frames other than
+/// HEADERS, `frame` is only the frame header.
 fn with_encoded_path(frame: &[u8]) -> Option<Vec<u8>> {
     let mut start = FRAME_HEADER_LEN;
     let mut end = frame.len();

@@ -1,4 +1,5 @@
-//! Decodes the Huffman code of HTTP/2 headers (RFC 7541, 5.2). It is a canonical Huffman code, so the code lengths define it fully.
+//! Decodes the Huffman code of HTTP/2 headers (RFC 7541, 5.2). It is a canonical Huffman code, so the code
+//! lengths define it fully.
 
 /// The length in bits of each byte's code word (RFC 7541, appendix B).
 const LENGTHS: [u8; 256] = [

@@ -1,4 +1,5 @@
-//! Tests that percent-encoding changes only the request targets, no matter how the bytes of a connection are split.
+//! Tests that percent-encoding changes only the request targets, no matter how the bytes of a connection are
+//! split.
 
 use proptest::prelude::*;
 
@@ -47,7 +48,8 @@ fn only_the_target_of_an_http1_request_is_encoded() {
 
 #[test]
 fn only_the_target_of_an_http2_request_is_encoded() {
-    // Padding and priority, a size of the table, an indexed method, an authority for the table, the path, another header.
+    // Padding and priority, a size of the table, an indexed method, an authority for the table, the path,
+    // another header.
     let request = |path: &[u8]| {
         let before = b"\x02\0\0\0\0\x10\x3f\xe1\x1f\x82\x41\x03a<b";
         frame(1, 0x2c, &[before, path, b"\x00\x01a\x02?\"\0\0"].concat())

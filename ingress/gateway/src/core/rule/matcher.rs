@@ -1,5 +1,5 @@
-//! One matcher of a rule, such as ``PathPrefix(`/api`)``, ready to be compared with requests. The meaning is that of Traefik's
-//! `pkg/muxer/http/matcher.go`.
+//! One matcher of a rule, such as ``PathPrefix(`/api`)``, ready to be compared with requests. The meaning is
+//! that of Traefik's `pkg/muxer/http/matcher.go`.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -13,7 +13,8 @@ use crate::core::path::{self, RequestPath};
 use crate::core::pattern;
 use crate::core::request::{Request, header_name};
 
-/// Max length of a DNS name, in bytes (RFC 1035, 2.3.4). Without this limit, a client could send 64 KiB, and every `HostRegexp` would scan all of it.
+/// Max length of a DNS name, in bytes (RFC 1035, 2.3.4). Without this limit, a client could send 64 KiB, and
+/// every `HostRegexp` would scan all of it.
 const MAX_HOST_LEN: usize = 253;
 
 /// A request with its normalized host and path, which are computed once for all rules.
@@ -26,7 +27,8 @@ pub struct MatchInput<'a> {
 }
 
 impl<'a> MatchInput<'a> {
-    /// Returns `None` if no rule may match the request, because its host is too long or its path is refused (see [`crate::core::path::clean`]).
+    /// Returns `None` if no rule may match the request, because its host is too long or its path is refused
+    /// (see [`crate::core::path::clean`]).
     pub fn new(request: &'a Request<'a>) -> Option<MatchInput<'a>> {
         let host = request.host.trim_start_matches('[').trim_end_matches(']');
         let host = host.strip_suffix('.').unwrap_or(host);
@@ -154,7 +156,8 @@ impl Matcher {
         }
     }
 
-    /// Whether some server may read the path as a matching path. Matchers that are not about the path work as in [`Matcher::matches`].
+    /// Whether some server may read the path as a matching path. Matchers that are not about the path work as
+    /// in [`Matcher::matches`].
     pub fn matches_loosely(&self, subject: &MatchInput<'_>) -> bool {
         match self {
             Matcher::Path(rule_path) => subject.path.loose() == rule_path.loose,

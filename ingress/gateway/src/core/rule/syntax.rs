@@ -1,5 +1,6 @@
-//! Parses and prints rules, which consist of `Matcher(values)`, `&&`, `||`, `!` and parentheses. Traefik parses rules as Go
-//! expressions (`pkg/rules/parser.go`). So strings in backticks are raw, and strings in double quotes may contain escapes.
+//! Parses and prints rules, which consist of `Matcher(values)`, `&&`, `||`, `!` and parentheses. Traefik
+//! parses rules as Go expressions (`pkg/rules/parser.go`). So strings in backticks are raw, and strings in
+//! double quotes may contain escapes.
 
 use std::fmt::{self, Display, Formatter, Write};
 

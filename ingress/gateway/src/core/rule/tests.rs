@@ -1,4 +1,5 @@
-//! Tests which requests a rule matches. Includes the cases of Traefik's `pkg/muxer/http/{mux,matcher}_test.go`.
+//! Tests which requests a rule matches. Includes the cases of Traefik's
+//! `pkg/muxer/http/{mux,matcher}_test.go`.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 

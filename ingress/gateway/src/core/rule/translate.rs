@@ -1,5 +1,6 @@
-//! Converts rules from Traefik v2 to v3 syntax. Only v2 has several values in one matcher, `Headers`, ``Query(`key=value`)``, and
-//! `{name:regexp}` (from gorilla/mux). Traefik's `pkg/muxer/http/matcher_v2.go` defines what these forms mean.
+//! Converts rules from Traefik v2 to v3 syntax. Only v2 has several values in one matcher, `Headers`,
+//! ``Query(`key=value`)``, and `{name:regexp}` (from gorilla/mux). Traefik's `pkg/muxer/http/matcher_v2.go`
+//! defines what these forms mean.
 
 use super::syntax::{Call, Expression};
 
@@ -9,7 +10,8 @@ pub enum Syntax {
     /// The v3 syntax. Also accepts the v2 forms that have no meaning in v3.
     #[default]
     V3,
-    /// The v2 syntax, in which the value of `HostRegexp` is a name where only `{name:regexp}` is a regular expression.
+    /// The v2 syntax, in which the value of `HostRegexp` is a name where only `{name:regexp}` is a regular
+    /// expression.
     V2,
 }
 
@@ -100,7 +102,8 @@ fn join(mut parts: Vec<Expression>, join: fn(Vec<Expression>) -> Expression) -> 
     }
 }
 
-/// The regular expression for a value such as `{sub:[a-z]+}.example.com`. `None` if the value has no part in braces.
+/// The regular expression for a value such as `{sub:[a-z]+}.example.com`. `None` if the value has no part in
+/// braces.
 fn pattern(value: &str, default: &str) -> Option<String> {
     let mut pattern = String::new();
     let mut rest = value;
@@ -123,7 +126,8 @@ fn pattern(value: &str, default: &str) -> Option<String> {
     Some(pattern)
 }
 
-/// The text before, inside and after the first `{name}` or `{name:regexp}`. Unlike a repetition, a name begins with a letter.
+/// The text before, inside and after the first `{name}` or `{name:regexp}`. Unlike a repetition, a name
+/// begins with a letter.
 fn next_part(text: &str) -> Option<(&str, &str, &str)> {
     let starts = text.match_indices('{').map(|(at, _)| at);
     let begins_name =

@@ -1,4 +1,5 @@
-//! Reads the labels of all services, and decides which services are served. Keeps the results for reports and for the next table.
+//! Reads the labels of all services, and decides which services are served. Keeps the results for reports and
+//! for the next table.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -59,7 +60,8 @@ impl Catalog {
         }
     }
 
-    /// Parses a service's labels. Reuses the result from `former` if they are unchanged, because a new feed arrives with every change of any task.
+    /// Parses a service's labels. Reuses the result from `former` if they are unchanged, because a new feed
+    /// arrives with every change of any task.
     pub fn parse_labels(&mut self, service: &ExposedService, former: Option<&Catalog>) -> Arc<ParsedLabels> {
         let hash = self
             .keys
@@ -80,7 +82,8 @@ impl Catalog {
         parsed
     }
 
-    /// Returns the reason why the entire service is not served, if any. The reason is empty if the service asks for no route.
+    /// Returns the reason why the entire service is not served, if any. The reason is empty if the service
+    /// asks for no route.
     pub fn exclusion_reason(&self, one: &RoutedService<'_>) -> Option<String> {
         let not_enabled = || Some("its service has no label traefik.enable=true".to_string());
         match one.config.exposure {
@@ -134,8 +137,8 @@ impl Catalog {
         });
     }
 
-    /// Collects all middlewares. A service without a route can still define middlewares for others: with Skep's labels, or with Traefik's
-    /// if the gateway is not strict.
+    /// Collects all middlewares. A service without a route can still define middlewares for others: with
+    /// Skep's labels, or with Traefik's if the gateway is not strict.
     pub fn build_registry(
         &mut self,
         feed: &Feed,
@@ -171,8 +174,8 @@ impl Catalog {
         registry
     }
 
-    /// A router with TLS takes only HTTPS. A router without TLS or entry points takes only HTTP, because in Traefik it does not compete
-    /// with routers that have TLS.
+    /// A router with TLS takes only HTTPS. A router without TLS or entry points takes only HTTP, because in
+    /// Traefik it does not compete with routers that have TLS.
     pub fn ports(&self, spec: &RouterSpec) -> Ports {
         let mut ports = self.settings.ports(&spec.entry_points);
         if spec.tls.is_some() && (ports.http || ports.https) {

@@ -1,6 +1,8 @@
-//! Prevents the requests of an invalid router with access control from falling through to the other routers of its stack.
+//! Prevents the requests of an invalid router with access control from falling through to the other routers
+//! of its stack.
 //!
-//! Such a router responds with 503 to every request that it may have been meant to match. It never takes a request from another stack, because one typo could then close every site of the swarm.
+//! Such a router responds with 503 to every request that it may have been meant to match. It never takes a
+//! request from another stack, because one typo could then close every site of the swarm.
 
 use std::collections::HashMap;
 
@@ -28,7 +30,8 @@ impl InvalidRoutes {
         InvalidRoutes(stacks)
     }
 
-    /// Returns the invalid route that may have been meant to get the request instead of `found`, or else `found`.
+    /// Returns the invalid route that may have been meant to get the request instead of `found`, or else
+    /// `found`.
     pub fn intercept<'a>(&'a self, found: &'a Route, subject: &MatchInput<'_>) -> &'a Route {
         let invalid = found.origins.iter().find_map(|origin| {
             let mut routes = self.0.get(&origin.stack)?.iter();

@@ -1,8 +1,9 @@
-//! Handles routers and load balancers (*targets*) that several services define under the same name. As in Traefik
-//! (`pkg/provider/merge.go`), equal definitions are merged, and conflicting definitions are all dropped.
+//! Handles routers and load balancers (*targets*) that several services define under the same name. As in
+//! Traefik (`pkg/provider/merge.go`), equal definitions are merged, and conflicting definitions are all
+//! dropped.
 //!
-//! Unlike in Traefik, a target's name is local to its stack. If two stacks both have a target `web`, their tasks are combined only for
-//! a router that both stacks define.
+//! Unlike in Traefik, a target's name is local to its stack. If two stacks both have a target `web`, their
+//! tasks are combined only for a router that both stacks define.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -51,7 +52,8 @@ pub struct Targets<'a>(BTreeMap<String, BTreeMap<&'a str, Group<'a>>>);
 /// The definitions of one name in one stack.
 #[derive(Debug)]
 struct Group<'a> {
-    /// The lookup key for [`super::Table::target`]. It is the target's name, qualified with the stack if other stacks use the same name.
+    /// The lookup key for [`super::Table::target`]. It is the target's name, qualified with the stack if
+    /// other stacks use the same name.
     key: String,
     definitions: Definitions<'a>,
     merged: MergedTarget,
@@ -232,7 +234,8 @@ pub struct RouterDefinition<'a> {
     pub conflict: Option<String>,
 }
 
-/// Collects the routers of all services. Equal definitions are merged; conflicting ones are returned separately, each with an error.
+/// Collects the routers of all services. Equal definitions are merged; conflicting ones are returned
+/// separately, each with an error.
 pub fn routers<'a>(served: &[RoutedService<'a>]) -> Vec<RouterDefinition<'a>> {
     // Routers are grouped by name, then by rule.
     let mut names: BTreeMap<String, BTreeMap<&str, Vec<RouterDefinition<'a>>>> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Defines [`Router`], which handles matching requests, and [`Target`], which lists the tasks that serve them.
+//! Defines [`Router`], which handles matching requests, and [`Target`], which lists the tasks that serve
+//! them.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ pub struct Router {
     pub name: String,
     pub chain: Chain,
     pub target: Arc<Target>,
-    /// If set, the router responds with 503, and this is the user-facing reason: a middleware is missing or invalid, or the service is unreachable. A router never serves requests without its authentication.
+    /// If set, the router responds with 503, and this is the user-facing reason: a middleware is missing or
+    /// invalid, or the service is unreachable. A router never serves requests without its authentication.
     pub closed: Option<String>,
     pub meter: Arc<Meter>,
 }

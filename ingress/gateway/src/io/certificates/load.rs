@@ -65,7 +65,8 @@ pub fn certificate(pem: &str) -> Result<LoadedCertificate, Error> {
     })
 }
 
-/// Creates the tls-alpn-01 certificate, which proves to an ACME server that the swarm controls the domain (RFC 8737, 3).
+/// Creates the tls-alpn-01 certificate, which proves to an ACME server that the swarm controls the domain
+/// (RFC 8737, 3).
 pub fn challenge_certificate(challenge: &Challenge) -> Result<Arc<CertifiedKey>, Error> {
     let mut certificate = CertificateParams::new(vec![challenge.domain.clone()])?;
     let digest = digest(&SHA256, challenge.authorization.as_bytes());

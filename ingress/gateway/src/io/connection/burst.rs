@@ -1,8 +1,12 @@
-//! Throttles HTTP/2 connections that send many requests or frames at once. Such a connection must wait for a permit before it is parsed.
+//! Throttles HTTP/2 connections that send many requests or frames at once. Such a connection must wait for a
+//! permit before it is parsed.
 //!
-//! A request counts against the memory budget only once its async task runs. Without throttling, a thread could first parse the requests of all its connections. That can take a lot of memory: a header of one byte on the wire takes 80 bytes once it is parsed.
+//! A request counts against the memory budget only once its async task runs. Without throttling, a thread
+//! could first parse the requests of all its connections. That can take a lot of memory: a header of one byte
+//! on the wire takes 80 bytes once it is parsed.
 //!
-//! Small frames, such as pings, cost CPU time instead. Without throttling, one connection could occupy its thread for 100,000 frames in a row.
+//! Small frames, such as pings, cost CPU time instead. Without throttling, one connection could occupy its
+//! thread for 100,000 frames in a row.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,7 +39,8 @@ impl Burst {
             stats.requests * REQUEST_COST + stats.bytes * HEADER_BYTE_COST + stats.frames * FRAME_COST;
     }
 
-    /// Ends the burst. Call this when nothing is left to read. The requests read so far will reserve their memory before the connection is polled again.
+    /// Ends the burst. Call this when nothing is left to read. The requests read so far will reserve their
+    /// memory before the connection is polled again.
     pub fn end(&mut self) {
         self.bytes = 0;
     }

@@ -1,4 +1,5 @@
-//! Reads from a client, one request at a time. Limits the size of a request's head, and the time that the client may take to send it.
+//! Reads from a client, one request at a time. Limits the size of a request's head, and the time that the
+//! client may take to send it.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -19,7 +20,8 @@ const RESPONSE_431: &[u8] =
 const RESPONSE_408: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
 impl Connection {
-    /// Waits for the first bytes of the next request. Returns false if the client closes the connection or the deadline passes.
+    /// Waits for the first bytes of the next request. Returns false if the client closes the connection or
+    /// the deadline passes.
     pub async fn wait_for_request(&mut self) -> bool {
         std::future::poll_fn(|context| self.poll_request(context)).await
     }
@@ -70,7 +72,8 @@ impl Connection {
             self.drain_read_ahead(buffer);
         }
         let read = &buffer.filled()[start..];
-        // Empty lines before a request do not end its head. pingora reparses the whole head after each read, so splitting the input at each of these lines would take quadratic time.
+        // Empty lines before a request do not end its head. pingora reparses the whole head after each read,
+        // so splitting the input at each of these lines would take quadratic time.
         let padding = self.line.padding(read);
         self.line = self.line.after(read);
         if self.head_len == 0 {
@@ -115,7 +118,8 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// Polls for a disconnect. While a response is pending, pingora reads only to detect that the client has left.
+    /// Polls for a disconnect. While a response is pending, pingora reads only to detect that the client has
+    /// left.
     fn poll_disconnect(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.read_ahead.is_empty() {
             match ready!(self.poll_read_ahead(context)) {
@@ -124,7 +128,8 @@ impl Connection {
                 Ok(()) => {}
             }
         }
-        // The client has pipelined its next request. No waker is needed, because pingora also waits for the end of the response.
+        // The client has pipelined its next request. No waker is needed, because pingora also waits for the
+        // end of the response.
         Poll::Pending
     }
 
@@ -143,7 +148,8 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let phase = self.link.phase();
-        // Flush here, because pingora reads while it waits for the task. pingora itself flushes a response of known length only at its end.
+        // Flush here, because pingora reads while it waits for the task. pingora itself flushes a response of
+        // known length only at its end.
         if matches!(phase, Phase::Body | Phase::Response)
             && let Poll::Ready(Err(error)) = self.as_mut().poll_flush(context)
         {

@@ -90,7 +90,8 @@ impl ConnectionState {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// Counts an HTTP/2 request that the client cancelled. A client that cancels too fast is disconnected, because each request costs the gateway and a task some work (rapid reset attack).
+    /// Counts an HTTP/2 request that the client cancelled. A client that cancels too fast is disconnected,
+    /// because each request costs the gateway and a task some work (rapid reset attack).
     pub fn count_cancelled(&self) {
         let now = Instant::now();
         let mut expire_at = self.cancels_expire_at.lock();
@@ -101,7 +102,8 @@ impl ConnectionState {
     }
 }
 
-/// Stores the shared state in the digest that pingora gives to each request of a connection. The digest is meant for upstream proxies, which the gateway does not use.
+/// Stores the shared state in the digest that pingora gives to each request of a connection. The digest is
+/// meant for upstream proxies, which the gateway does not use.
 pub fn digest(link: Arc<ConnectionState>) -> ProxyDigest {
     let (response, ()) = http::Response::new(()).into_parts();
     ProxyDigest::new(Box::new(response.into()), Some(Box::new(link)))

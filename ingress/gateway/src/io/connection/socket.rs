@@ -30,9 +30,11 @@ impl Socket {
     }
 }
 
-/// Discards what the client still sends, and then closes the socket. Until then, `link` keeps the connection counted against the client's limit.
+/// Discards what the client still sends, and then closes the socket. Until then, `link` keeps the connection
+/// counted against the client's limit.
 ///
-/// If the socket were closed at once, the kernel would reply to further data with a reset. The client would lose the unread response, and see "connection reset" instead of "413 Content Too Large".
+/// If the socket were closed at once, the kernel would reply to further data with a reset. The client would
+/// lose the unread response, and see "connection reset" instead of "413 Content Too Large".
 pub fn linger(socket: Socket, link: Arc<ConnectionState>) {
     let Ok(runtime) = Handle::try_current() else {
         return;

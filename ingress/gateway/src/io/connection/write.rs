@@ -53,7 +53,8 @@ impl Connection {
         }
     }
 
-    /// Returns a timeout error if the client reads too slowly. Call this when a write to the socket would block.
+    /// Returns a timeout error if the client reads too slowly. Call this when a write to the socket would
+    /// block.
     fn poll_stall(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         self.blocked.get_or_insert_with(|| self.link.tracker.unsent());
         let stall = self.link.permit.timeouts().stall;

@@ -1,4 +1,5 @@
-//! Compresses responses with gzip. Each chunk from the task is sent to the client at once, so streaming keeps working. pingora's own compression is not used, because it buffers the data until a lot has accumulated.
+//! Compresses responses with gzip. Each chunk from the task is sent to the client at once, so streaming keeps
+//! working. pingora's own compression is not used, because it buffers the data until a lot has accumulated.
 
 use std::any::Any;
 use std::io::Write;
@@ -63,7 +64,8 @@ impl Compression {
 #[async_trait]
 impl HttpModule for Compression {
     async fn request_header_filter(&mut self, request: &mut RequestHeader) -> Result<()> {
-        // A compressed response has no known length, so an HTTP/1.0 client would lose its keep-alive connection.
+        // A compressed response has no known length, so an HTTP/1.0 client would lose its keep-alive
+        // connection.
         self.accepts_gzip = compression::accepts_gzip(&request.headers)
             && request.method != Method::HEAD
             && request.version != Version::HTTP_10;

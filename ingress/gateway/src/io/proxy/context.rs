@@ -77,7 +77,8 @@ impl Default for ProxyContext {
 }
 
 impl ProxyContext {
-    /// The request's target. After a task has failed, the target is looked up again, because that task may have been replaced.
+    /// The request's target. After a task has failed, the target is looked up again, because that task may
+    /// have been replaced.
     pub fn target<'a>(&'a self, table: &'a Table) -> Option<&'a Arc<Target>> {
         let router = self.router.as_ref()?;
         match self.tried.is_empty() {
@@ -113,7 +114,8 @@ impl ProxyContext {
         }
     }
 
-    /// Returns the `Set-Cookie` value that pins the client to its task, if the client needs a new sticky cookie.
+    /// Returns the `Set-Cookie` value that pins the client to its task, if the client needs a new sticky
+    /// cookie.
     pub fn new_cookie(&self) -> Option<String> {
         let (active, _) = self.upstream.as_ref().filter(|(active, _)| active.needs_cookie)?;
         let sticky = self.router.as_ref()?.target.sticky.as_ref()?;
@@ -182,7 +184,8 @@ impl Drop for ProxyContext {
     }
 }
 
-/// Returns the status that the client got or would have got, or 499 if the client disconnected before the response.
+/// Returns the status that the client got or would have got, or 499 if the client disconnected before the
+/// response.
 fn status(session: &Session, error: Option<&Error>) -> u16 {
     let written = session.response_written().map(|response| response.status);
     let written =
@@ -191,7 +194,8 @@ fn status(session: &Session, error: Option<&Error>) -> u16 {
     status.map_or(499, |status| status.as_u16())
 }
 
-/// Maps an error to a response status, as in Traefik's `pkg/proxy/httputil/proxy.go`. Returns `None` if the client has disconnected.
+/// Maps an error to a response status, as in Traefik's `pkg/proxy/httputil/proxy.go`. Returns `None` if the
+/// client has disconnected.
 pub fn error_status(error: &Error) -> Option<StatusCode> {
     use ErrorType::*;
     let is_timeout = matches!(

@@ -1,4 +1,5 @@
-//! Sends responses that do not come from a task: replies of middlewares, the gateway's own errors, and custom error pages (`errors`).
+//! Sends responses that do not come from a task: replies of middlewares, the gateway's own errors, and custom
+//! error pages (`errors`).
 
 use bytes::Bytes;
 use http::header::{

@@ -119,7 +119,8 @@ impl Gateway {
             RouteDecision::RedirectToHttps(uri) => {
                 let is_plain = matches!(*request.method, Method::GET | Method::HEAD);
                 let mut reply = plain(match is_plain {
-                    // A port other than 443 is only used for testing, so browsers must not cache the redirect.
+                    // A port other than 443 is only used for testing, so browsers must not cache the
+                    // redirect.
                     _ if uri.port().is_some() => StatusCode::TEMPORARY_REDIRECT,
                     true => StatusCode::MOVED_PERMANENTLY,
                     // After 308, a client repeats the method and the body.
@@ -171,7 +172,8 @@ impl Gateway {
         }
     }
 
-    /// Runs [`ChainRun::next`] on a blocking thread. Checking a password takes many milliseconds, and this thread serves other clients too.
+    /// Runs [`ChainRun::next`] on a blocking thread. Checking a password takes many milliseconds, and this
+    /// thread serves other clients too.
     async fn check_password(
         &self,
         router: &Router,
@@ -189,7 +191,8 @@ impl Gateway {
             let reply = plain(StatusCode::TOO_MANY_REQUESTS);
             return Step::Reply(reply.with_header(RETRY_AFTER, HeaderValue::from_static("10")));
         };
-        // Check again after the wait. A browser sends many requests with the same password, and an earlier one may have verified it by now.
+        // Check again after the wait. A browser sends many requests with the same password, and an earlier
+        // one may have verified it by now.
         if !router.chain.is_slow(&incoming) {
             return run.next(&incoming, self.started_at.elapsed());
         }

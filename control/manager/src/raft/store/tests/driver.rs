@@ -1,4 +1,5 @@
-//! Uses a manager's real store as openraft does, and tells the oracle when each change begins and when it is acknowledged.
+//! Uses a manager's real store as openraft does, and tells the oracle when each change begins and when it is
+//! acknowledged.
 
 use std::io::Cursor;
 
@@ -32,7 +33,8 @@ pub enum Op {
     Purge,
     /// Installs a snapshot from the leader that ends after the log.
     InstallAhead,
-    /// Installs a snapshot that ends at an uncommitted entry of the log, or at another entry with the same index.
+    /// Installs a snapshot that ends at an uncommitted entry of the log, or at another entry with the same
+    /// index.
     InstallInside,
     /// Writes `reached.json`.
     Remember,
@@ -64,7 +66,8 @@ pub struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    /// Starts as a manager does, and compares the store with the allowed contents. What a start has found must survive all later crashes.
+    /// Starts as a manager does, and compares the store with the allowed contents. What a start has found
+    /// must survive all later crashes.
     pub async fn start(life: &'a mut StoreRun, leaders: &'a mut Leaders) -> Result<Driver<'a>, Stop> {
         let allowed = life.allowed_after(0).to_vec();
         let dir = life.disk.root().join("raft");
@@ -117,7 +120,8 @@ impl<'a> Driver<'a> {
         })
     }
 
-    /// Stops at the first error. An error of the log or the snapshot must stop the manager with a reason that names the disk.
+    /// Stops at the first error. An error of the log or the snapshot must stop the manager with a reason that
+    /// names the disk.
     pub async fn run(&mut self, ops: &[Op], rng: &mut SeededRng) -> Result<(), Stop> {
         self.leaders.term += 1;
         // A leader never takes back an entry that is known to be committed.
@@ -181,7 +185,8 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    /// Until the change is acknowledged, a crash may leave the old or the new content. Returns the new content.
+    /// Until the change is acknowledged, a crash may leave the old or the new content. Returns the new
+    /// content.
     fn begin(&mut self, change: impl FnOnce(&mut Content)) -> Content {
         let mut after = self.content.clone();
         change(&mut after);
@@ -259,7 +264,8 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    /// Lets another leader continue the committed entries up to `index`. Its term may be lower than that of the uncommitted entries here.
+    /// Lets another leader continue the committed entries up to `index`. Its term may be lower than that of
+    /// the uncommitted entries here.
     fn other_history(&mut self, index: u64) -> LogId {
         self.leaders.term += 1;
         // The current term is a Raft id that no leader has had, and is higher than all earlier ids.
@@ -272,7 +278,8 @@ impl<'a> Driver<'a> {
         last
     }
 
-    /// openraft installs and purges at the same time. Here the purge goes first and gets as far as the store lets it.
+    /// openraft installs and purges at the same time. Here the purge goes first and gets as far as the store
+    /// lets it.
     async fn install(&mut self, end: LogId) -> Result<(), Stop> {
         let meta = SnapshotMeta {
             last_log_id: Some(end),

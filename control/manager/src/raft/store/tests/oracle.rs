@@ -1,4 +1,5 @@
-//! Knows what a manager's store may hold after a crash: everything that was acknowledged, and maybe the change that was under way.
+//! Knows what a manager's store may hold after a crash: everything that was acknowledged, and maybe the
+//! change that was under way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ impl Content {
         self.purged = Some(upto);
     }
 
-    /// Each part of this content must be as in one of the `allowed` contents, and the parts must fit together.
+    /// Each part of this content must be as in one of the `allowed` contents, and the parts must fit
+    /// together.
     pub fn check(&self, allowed: &[Content]) -> Result<(), String> {
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let any = |is_like: &dyn Fn(&Content) -> bool| allowed.iter().any(is_like);
@@ -110,7 +112,8 @@ pub struct Leaders {
 }
 
 impl Leaders {
-    /// Creates the entry after `previous`. Its command has about `size` bytes, and stores its response in the state.
+    /// Creates the entry after `previous`. Its command has about `size` bytes, and stores its response in the
+    /// state.
     pub fn make(&mut self, previous: Option<LogId>, leader: CommittedLeaderId<u64>, size: usize) -> LogEntry {
         let log_id = LogId::new(leader, previous.map_or(0, |id| id.index + 1));
         let command = Command {

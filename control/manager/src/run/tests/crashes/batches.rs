@@ -1,4 +1,5 @@
-//! Counts the fsyncs of concurrent writers, and tests that commands which share a log entry get their own responses.
+//! Counts the fsyncs of concurrent writers, and tests that commands which share a log entry get their own
+//! responses.
 
 use futures_util::future::join_all;
 use skep_sim::{Crash, Image, SeededRng};

@@ -1,5 +1,6 @@
-//! Lets the n-th write fail on the leader, on a follower or on all of three managers, while clients write through every manager. A
-//! manager must stop and name its disk, and must come back when the disk works. At the end, all managers lose their power at once.
+//! Lets the n-th write fail on the leader, on a follower or on all of three managers, while clients write
+//! through every manager. A manager must stop and name its disk, and must come back when the disk works. At
+//! the end, all managers lose their power at once.
 
 use parking_lot::Mutex;
 use skep_orchestrator::state::ClusterState;

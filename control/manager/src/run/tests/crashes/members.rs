@@ -1,5 +1,5 @@
-//! Crashes a node at every write while it makes, joins or leaves a swarm, changes its role, or changes its lock. The node must start
-//! again as what it was or what it became, or must say which command to repeat.
+//! Crashes a node at every write while it makes, joins or leaves a swarm, changes its role, or changes its
+//! lock. The node must start again as what it was or what it became, or must say which command to repeat.
 
 use skep_common::chain;
 use skep_sim::{Crash, Image, SeededRng, search};
@@ -18,7 +18,8 @@ enum StartOutcome {
     /// A manager that makes its store now, and goes on with its join.
     Joining,
     Manager,
-    /// The node's store is in the directory `before-new-cluster-...`, and the node will be told again that it is a worker.
+    /// The node's store is in the directory `before-new-cluster-...`, and the node will be told again that it
+    /// is a worker.
     SetAside,
     Worker,
 }
@@ -85,7 +86,8 @@ impl Checker {
         }
     }
 
-    /// Crashes at each step since the last call. After the last step, the node must be the last of `allowed`, and open with the last key.
+    /// Crashes at each step since the last call. After the last step, the node must be the last of `allowed`,
+    /// and open with the last key.
     async fn check(
         &mut self,
         what: &str,

@@ -1,4 +1,5 @@
-//! Password hashes from `htpasswd` and `openssl passwd`: salted MD5 (`$apr1$`, `$1$`), SHA-1 (`{SHA}`) and bcrypt (`$2y$`).
+//! Password hashes from `htpasswd` and `openssl passwd`: salted MD5 (`$apr1$`, `$1$`), SHA-1 (`{SHA}`) and
+//! bcrypt (`$2y$`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -80,7 +81,8 @@ fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
     left.len() == right.len() && std::hint::black_box(differences) == 0
 }
 
-/// The MD5 method of FreeBSD's `crypt`, which Apache uses with `$apr1$` in place of `$1$`. Returns the hash without salt and magic.
+/// The MD5 method of FreeBSD's `crypt`, which Apache uses with `$apr1$` in place of `$1$`. Returns the hash
+/// without salt and magic.
 fn md5_crypt(password: &[u8], salt: &str, magic: &str) -> String {
     let salt = &salt.as_bytes()[..salt.len().min(8)];
     let mut inner: [u8; 16] = Md5::new()

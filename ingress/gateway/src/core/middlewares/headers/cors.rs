@@ -1,4 +1,5 @@
-//! The CORS options (`headers.accesscontrol*`), which let scripts of other sites read responses. See <https://fetch.spec.whatwg.org/#http-cors-protocol>.
+//! The CORS options (`headers.accesscontrol*`), which let scripts of other sites read responses. See
+//! <https://fetch.spec.whatwg.org/#http-cors-protocol>.
 
 use http::header::{self, HeaderName, ORIGIN, VARY};
 use http::{HeaderValue, Method, StatusCode};
@@ -106,7 +107,8 @@ impl Cors {
         passed.changes.headers.extend(edits);
     }
 
-    /// Returns the allowed methods or headers. Browsers refuse `*` together with credentials, so the `requested` value is echoed instead.
+    /// Returns the allowed methods or headers. Browsers refuse `*` together with credentials, so the
+    /// `requested` value is echoed instead.
     fn allowed(&self, list: &[String], requested: Option<&HeaderValue>) -> Option<HeaderValue> {
         if self.has_credentials && list.iter().any(|one| one == "*") {
             return requested.cloned();
@@ -145,7 +147,8 @@ impl Cors {
     }
 }
 
-/// Returns the value of `Vary` with `Origin` added, because caches must keep the responses to different sites apart.
+/// Returns the value of `Vary` with `Origin` added, because caches must keep the responses to different sites
+/// apart.
 fn vary(passed: &ResponseContext<'_>) -> Option<HeaderValue> {
     let before = edited(passed.headers, &passed.changes.headers, &VARY)
         .first()

@@ -1,4 +1,5 @@
-//! Tests the middlewares that control access: `basicauth`, `forwardauth`, `ipallowlist`, `ratelimit` and `inflightreq`.
+//! Tests the middlewares that control access: `basicauth`, `forwardauth`, `ipallowlist`, `ratelimit` and
+//! `inflightreq`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

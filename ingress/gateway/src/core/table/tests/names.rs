@@ -1,4 +1,5 @@
-//! Tests that a name in a label is resolved for the service that has the label, even if other stacks use the same name.
+//! Tests that a name in a label is resolved for the service that has the label, even if other stacks use the
+//! same name.
 
 use super::*;
 use crate::core::chain::Step;
@@ -7,7 +8,8 @@ use crate::feed::{ExposedService, Host};
 
 const AUTH: &str = "middlewares.auth.forwardauth.address=http://Auth:9091/";
 
-/// The service `STACK_NAME` with the router `STACK-NAME` for the host `NAME.STACK`. `auth` is the stack's own service.
+/// The service `STACK_NAME` with the router `STACK-NAME` for the host `NAME.STACK`. `auth` is the stack's own
+/// service.
 fn stack_service(stack: &str, name: &str, middlewares: &str, lines: &[&str]) -> ExposedService {
     let router = [
         format!("routers.{stack}-{name}.rule=Host(`{name}.{stack}`)"),

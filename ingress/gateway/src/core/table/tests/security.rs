@@ -131,8 +131,9 @@ fn whatever_is_wrong_with_a_middleware_closes_the_route() {
     }
 }
 
-/// Two routers to one service, the usual way to put a password before a part of it. Traefik decodes and resolves paths as we do, but
-/// takes `/ADMIN`, `/%2Fadmin` and `/x/..%2fadmin` for other paths: they go to the open router there.
+/// Two routers to one service, the usual way to put a password before a part of it. Traefik decodes and
+/// resolves paths as we do, but takes `/ADMIN`, `/%2Fadmin` and `/x/..%2fadmin` for other paths: they go to
+/// the open router there.
 #[test]
 fn no_spelling_of_a_path_gets_around_a_password() {
     let shop = web(

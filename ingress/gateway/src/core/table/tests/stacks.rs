@@ -1,5 +1,5 @@
-//! Tests ordinary stacks written for Traefik, with the names, habits and mistakes that are common in public repositories. Each stack
-//! must answer as it does with Traefik.
+//! Tests ordinary stacks written for Traefik, with the names, habits and mistakes that are common in public
+//! repositories. Each stack must answer as it does with Traefik.
 
 use super::*;
 use crate::core::problem::Severity;
@@ -24,7 +24,8 @@ fn errors(table: &Table) -> Vec<String> {
         .collect()
 }
 
-/// Traefik's own stack as in many tutorials: dashboard behind a password, redirects by a shared middleware, a constraint.
+/// Traefik's own stack as in many tutorials: dashboard behind a password, redirects by a shared middleware, a
+/// constraint.
 fn traefik() -> ExposedService {
     service(
         "traefik_traefik",
