@@ -74,11 +74,11 @@ impl Tasks {
     /// Tasks that were already in `former` keep their counters.
     pub fn new(feed: &Feed, former: &Tasks) -> Tasks {
         let hasher = RandomState::new();
-        let ids = feed
-            .services
-            .iter()
-            .flat_map(|service| &service.tasks)
-            .map(|task| &task.task_id);
+        let ids = feed.services.iter().flat_map(|service| {
+            // With `lbswarm`, the only backend is the virtual IP, under the id of the service.
+            let vip = service.vip.map(|_| &service.id);
+            service.tasks.iter().map(|task| &task.task_id).chain(vip)
+        });
         let by_id = ids.map(|id| {
             let known = former.by_id.get(id).cloned();
             (

@@ -14,7 +14,7 @@ use skep_gateway::feed::Feed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::backend::{PORT, Task, feed, service};
+use crate::backend::{PORT, Task, feed, labelled, service};
 use crate::client::{fetch, get, http2, json_body, request, try_fetch};
 use crate::stage::{Stage, until};
 
@@ -280,6 +280,16 @@ async fn all_tasks_get_requests() {
     while seen.len() < 3 {
         seen.insert(get(stage.http(), "/").await["task"].to_string());
     }
+}
+
+#[tokio::test]
+async fn lbswarm_sends_requests_to_the_virtual_ip() {
+    let task = Task::new("task").await;
+    let vip = Task::new("vip").await;
+    let mut feed = labelled(&task, &[("traefik.swarm.lbswarm", "true")]);
+    feed.services[0].vip = Some(vip.backend.address);
+    let stage = Stage::new(feed).await;
+    assert_eq!(get(stage.http(), "/").await["task"], "vip");
 }
 
 #[tokio::test]
