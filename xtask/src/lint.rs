@@ -1,10 +1,11 @@
 //! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's
 //! own rules (`lint/tidy.rs`), crate dependencies (`lint/layers.rs`), import cycles (`lint/cycles.rs`),
-//! required packages (`lint/required_crates.rs`), and security advisories (`advisories.rs`). It works offline
-//! after `setup`.
+//! required packages (`lint/required_crates.rs`), the links of the book (`lint/links.rs`), and security
+//! advisories (`advisories.rs`). It works offline after `setup`.
 
 mod cycles;
 mod layers;
+mod links;
 mod modules;
 mod required_crates;
 mod tidy;
@@ -37,6 +38,7 @@ pub fn run(is_quick: bool) -> Result<()> {
 fn check_sources() -> Vec<Result<()>> {
     vec![
         step::timed("tidy", tidy::run),
+        step::timed("links", links::run),
         step::timed("layers", layers::run),
         step::timed("required packages", required_crates::run),
         step::timed("advisories", advisories::check),
