@@ -36,7 +36,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::daemon::{Daemon, resume, watch_address};
 use crate::socket_relay::relay_socket;
-use crate::state::Common;
+use crate::state::AgentContext;
 
 /// How long `systemctl restart skep` waits for the node's network while Docker runs.
 const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -74,7 +74,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let passing = port_forwarding::server::serve(from_migrate, options.state_dir.clone(), driver.clone());
     let _passing = AbortOnDropHandle::new(tokio::spawn(passing));
     let (reverse_tunnels, from_managers) = mpsc::channel(REVERSE_TUNNEL_BACKLOG);
-    let daemon = Daemon::new(Common {
+    let daemon = Daemon::new(AgentContext {
         state_dir: options.state_dir.clone(),
         files: TaskFiles::new(&options.state_dir, &options.run_dir),
         pin_dir: options.pin_dir.clone(),

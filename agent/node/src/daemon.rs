@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::member::{Member, StartParams};
-use crate::state::{Common, View};
+use crate::state::{AgentContext, MemberChannels};
 
 mod address_change;
 mod api;
@@ -59,15 +59,15 @@ enum State {
     Leaving(String),
     /// The manager's stored state needs the unlock key. Holds the node id.
     Locked(String),
-    /// The membership cannot be resumed. Holds the reason, and the view of the parts that still run.
-    Broken(String, Option<View>),
-    Member(View),
+    /// The membership cannot be resumed. Holds the reason, and the channels of the parts that still run.
+    Broken(String, Option<MemberChannels>),
+    Member(MemberChannels),
 }
 
 /// Shared by the API, the signal handler and a background join. Clones share the state.
 #[derive(Clone)]
 pub struct Daemon {
-    common: Common,
+    context: AgentContext,
     member: Arc<Mutex<Option<Member>>>,
     state: watch::Sender<State>,
     started_at: Instant,
@@ -77,9 +77,9 @@ pub struct Daemon {
 type MemberGuard = OwnedMutexGuard<Option<Member>>;
 
 impl Daemon {
-    pub fn new(common: Common) -> Arc<Daemon> {
+    pub fn new(context: AgentContext) -> Arc<Daemon> {
         Arc::new(Daemon {
-            common,
+            context,
             member: Arc::default(),
             state: watch::Sender::new(State::Starting),
             started_at: Instant::now(),
@@ -90,37 +90,40 @@ impl Daemon {
         Arc::clone(&self.member).lock_owned().await
     }
 
-    fn view(&self) -> Option<View> {
+    fn channels(&self) -> Option<MemberChannels> {
         match &*self.state.borrow() {
-            State::Member(view) | State::Broken(_, Some(view)) => Some(view.clone()),
+            State::Member(channels) | State::Broken(_, Some(channels)) => Some(channels.clone()),
             _ => None,
         }
     }
 
-    fn member_view(&self) -> Result<View, ApiError> {
-        self.view().ok_or_else(errors::not_in_a_swarm)
+    fn member_channels(&self) -> Result<MemberChannels, ApiError> {
+        self.channels().ok_or_else(errors::not_in_a_swarm)
     }
 
     fn manager(&self) -> Option<Arc<Manager>> {
-        self.view()?.manager()
+        self.channels()?.manager()
     }
 
     fn network(&self) -> Option<Arc<Network>> {
-        self.view()?.network()
+        self.channels()?.network()
     }
 
-    fn start_member(&self, start: StartParams, slot: &mut Option<Member>) -> View {
-        let view = slot.insert(Member::start(&self.common, start)).view().clone();
-        self.state.send_replace(State::Member(view.clone()));
-        view
+    fn start_member(&self, start: StartParams, slot: &mut Option<Member>) -> MemberChannels {
+        let channels = slot
+            .insert(Member::start(&self.context, start))
+            .channels()
+            .clone();
+        self.state.send_replace(State::Member(channels.clone()));
+        channels
     }
 
     /// Starts a membership and waits for its first assignments. A timeout is not an error: the session keeps
     /// retrying.
     async fn start_member_and_wait(&self, start: StartParams, mut slot: MemberGuard) {
-        let view = self.start_member(start, &mut slot);
+        let channels = self.start_member(start, &mut slot);
         drop(slot);
-        let complete = view.wait_for(&view.desired, DesiredState::is_ready);
+        let complete = channels.wait_for(&channels.desired, DesiredState::is_ready);
         if timeout(FIRST_ASSIGNMENTS_TIMEOUT, complete).await.is_err() {
             tracing::warn!("no assignments yet");
         }
@@ -139,8 +142,10 @@ impl Daemon {
         let mut state = self.state.subscribe();
         let started = async {
             drop(state.wait_for(|state| !matches!(state, State::Starting)).await);
-            if let Some(view) = self.view() {
-                view.wait_for(&view.role_status, |duty| !duty.is_starting).await;
+            if let Some(channels) = self.channels() {
+                channels
+                    .wait_for(&channels.role_status, |role| !role.is_starting)
+                    .await;
             }
         };
         if timeout_at(self.started_at + MANAGER_START_TIMEOUT, started)
@@ -172,10 +177,10 @@ impl Daemon {
 
     /// Waits at most `limit` until the network has applied the assignments, whether cached or from a manager.
     pub async fn wait_until_applied(&self, limit: Duration) {
-        let Some(view) = self.view() else { return };
+        let Some(channels) = self.channels() else { return };
         let up = async {
-            let network = view.wait_for(&view.network, Option::is_some).await??;
-            let index = view.desired.borrow().index;
+            let network = channels.wait_for(&channels.network, Option::is_some).await??;
+            let index = channels.desired.borrow().index;
             network.applied().wait_for(|&at| at >= index).await.ok()?;
             Some(())
         };
@@ -187,8 +192,8 @@ impl Daemon {
 
 /// Lists the managers' node ids and addresses: from the Raft state if this node has it, else from the
 /// assignments.
-fn managers(view: &View) -> Vec<(String, String)> {
-    if let Some(manager) = view.manager() {
+fn managers(channels: &MemberChannels) -> Vec<(String, String)> {
+    if let Some(manager) = channels.manager() {
         let state = manager.state().borrow().clone();
         let nodes = state
             .nodes
@@ -196,7 +201,7 @@ fn managers(view: &View) -> Vec<(String, String)> {
             .filter(|n| n.raft_id != 0 && !n.manager_address.is_empty());
         return nodes.map(|n| (n.id.clone(), n.manager_address.clone())).collect();
     }
-    let items = view.desired.borrow().items.clone();
+    let items = channels.desired.borrow().items.clone();
     let node_at = |address: &str| {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let peer = items
@@ -205,7 +210,7 @@ fn managers(view: &View) -> Vec<(String, String)> {
             .find(|peer| peer.underlay == host.trim_matches(['[', ']']));
         peer.map(|peer| peer.node_id.clone())
     };
-    let addresses = view.managers.borrow().addresses.clone();
+    let addresses = channels.managers.borrow().addresses.clone();
     addresses
         .into_iter()
         .map(|a| (node_at(&a).unwrap_or_default(), a))

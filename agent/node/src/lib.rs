@@ -8,12 +8,12 @@
 //! | [`member`] | starts and stops the async tasks that run while the node is in a swarm |
 //! | [`session`] | receives assignments from the leader, and reports the status of the node and its tasks |
 //! | [`reconciler`] | creates, starts, stops and removes containers until they match the assignments |
-//! | [`common`] | the channels between those tasks |
+//! | [`state`] | the channels between those tasks |
 //! | [`socket_relay`] | serves `/var/run/docker.sock`, also while the agent is down |
 //! | [`core`], [`io`] | pure decisions; the node's own files |
 //!
-//! A task that finds a problem calls [`common::View::set_problem`], and the session reports the problem to
-//! the leader.
+//! A task that finds a problem calls [`state::ConditionReporter::set_problem`], and the session reports the
+//! problem to the leader.
 
 pub mod agent;
 pub mod core;

@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use skep_api::container_log;
 use skep_host::error_format::chain;
-use skep_manager::{LogChunk, LogRequest};
+use skep_manager::{LogChunk, LogRequest, NodeClient};
 use tokio::sync::{Semaphore, mpsc};
-
-use crate::state::View;
+use tokio_util::sync::CancellationToken;
 
 /// Max number of logs that are streamed concurrently.
 const MAX_LOG_STREAMS: usize = 256;
@@ -24,15 +23,17 @@ const CHUNK_BUFFER_SIZE: usize = 4;
 #[derive(Clone)]
 pub struct LogStreamer {
     engine_socket: PathBuf,
-    view: View,
+    client: Arc<NodeClient>,
+    shutdown: CancellationToken,
     permits: Arc<Semaphore>,
 }
 
 impl LogStreamer {
-    pub fn new(engine_socket: PathBuf, view: View) -> LogStreamer {
+    pub fn new(engine_socket: PathBuf, client: Arc<NodeClient>, shutdown: CancellationToken) -> LogStreamer {
         LogStreamer {
             engine_socket,
-            view,
+            client,
+            shutdown,
             permits: Arc::new(Semaphore::new(MAX_LOG_STREAMS)),
         }
     }
@@ -40,12 +41,7 @@ impl LogStreamer {
     /// Starts sending a log in the background.
     pub fn send(&self, request: LogRequest) {
         let logs = self.clone();
-        tokio::spawn(async move {
-            logs.view
-                .shutdown
-                .run_until_cancelled(logs.stream_log(request))
-                .await
-        });
+        tokio::spawn(async move { logs.shutdown.run_until_cancelled(logs.stream_log(request)).await });
     }
 
     async fn stream_log(&self, request: LogRequest) {
@@ -56,7 +52,7 @@ impl LogStreamer {
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            sent = self.view.client.publish_log(&request, chunks) => if let Err(error) = sent {
+            sent = self.client.publish_log(&request, chunks) => if let Err(error) = sent {
                 tracing::info!(container = request.container_id, error = %chain(&error), "a log was not sent");
             },
             () = reading => {}

@@ -1,5 +1,5 @@
 //! Starts and stops everything that runs while this node is in a swarm. Each part is an async task. The tasks
-//! communicate through the channels of [`View`], which documents who writes to each channel.
+//! communicate through [`MemberChannels`], and each task gets only the channels that it uses.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use tokio::task::JoinSet;
 use crate::core::condition::Component;
 use crate::io::{local_networks, nat};
 use crate::logs::LogStreamer;
-use crate::state::{Common, View};
+use crate::reverse_tunnel::TunnelOpener;
+use crate::state::{AgentContext, MemberChannels};
 use crate::{reconciler, session};
 
 mod anycast;
@@ -54,131 +55,169 @@ pub struct StartParams {
 
 /// A running membership.
 pub struct Member {
-    view: View,
+    channels: MemberChannels,
     running: role::SharedManager,
     tasks: JoinSet<()>,
-    leftover: NetworkCleanup,
+    network_cleanup: NetworkCleanup,
     initial_unlock_key: Option<UnlockKey>,
 }
 
 impl Member {
-    pub fn start(common: &Common, start: StartParams) -> Member {
-        let mut view = View {
+    pub fn start(context: &AgentContext, start: StartParams) -> Member {
+        let mut channels = MemberChannels {
             address: start.address,
             data_path_address: start.data_path_address,
             advertise: start.advertise,
-            has_data_plane: common.has_data_plane,
-            ..View::new(start.identity, start.managers, common.clock.clone())
+            has_data_plane: context.has_data_plane,
+            ..MemberChannels::new(start.identity, start.managers, context.clock.clone())
         };
-        if let Some(nat) = nat::load_current(&common.state_dir) {
-            view.set_nat(nat);
+        if let Some(nat) = nat::load_current(&context.state_dir) {
+            channels.set_nat(nat);
         }
-        view.desired.send_replace(DesiredState {
-            node_id: view.node_id.clone(),
+        channels.desired.send_replace(DesiredState {
+            node_id: channels.node_id.clone(),
             ..start.desired
         });
         if let Some(description) = &start.description {
-            view.update_condition(|condition| {
-                condition.local_networks.clone_from(&description.local_networks)
-            });
+            channels
+                .reporter()
+                .update(|condition| condition.local_networks.clone_from(&description.local_networks));
         }
-        view.description.send_replace(start.description);
-        view.role_status
-            .send_modify(|duty| duty.is_starting = start.stored_raft_id.is_some());
+        channels.description.send_replace(start.description);
+        channels
+            .role_status
+            .send_modify(|role| role.is_starting = start.stored_raft_id.is_some());
         let manager = start
             .running
             .as_ref()
             .map(|running| Arc::new(running.manager.clone()));
-        view.manager.send_replace(manager);
+        channels.manager.send_replace(manager);
         let mut member = Member {
-            view,
+            channels,
             running: Arc::new(Mutex::new(start.running)),
             tasks: JoinSet::new(),
-            leftover: common.leftover(),
+            network_cleanup: context.network_cleanup(),
             initial_unlock_key: start.unlock_key,
         };
-        member.spawn_all(common, start.stored_raft_id);
+        member.spawn_all(context, start.stored_raft_id);
         member
     }
 
-    fn spawn_all(&mut self, common: &Common, stored: Option<u64>) {
-        let view = self.view.clone();
-        let engine = &common.engine;
-        let is_new = view.desired.borrow().items.is_empty();
+    fn spawn_all(&mut self, context: &AgentContext, stored: Option<u64>) {
+        let channels = self.channels.clone();
+        let engine = &context.engine;
+        let desired = channels.desired.subscribe();
+        let network = channels.network.subscribe();
+        let manager = channels.manager.subscribe();
+        let is_new = desired.borrow().items.is_empty();
         // These two tasks end by themselves, because some of their steps must not be cut short.
         self.tasks.spawn(reconciler::run(reconciler::Setup {
-            view: view.clone(),
+            channels: reconciler::Channels::new(&channels),
             engine: engine.clone(),
-            files: common.files.clone(),
-            sockets: common.sockets(),
-            gateway: common.gateway.clone(),
+            files: context.files.clone(),
+            sockets: context.sockets(),
+            gateway: context.gateway.clone(),
         }));
         self.tasks.spawn(role::run(role::Setup {
-            view: view.clone(),
-            state_dir: common.state_dir.clone(),
+            channels: role::Channels::new(&channels),
+            state_dir: context.state_dir.clone(),
             running: self.running.clone(),
             stored_raft_id: stored,
             unlock_key: self.initial_unlock_key.clone(),
             is_unsaved: false,
-            newest_level: common.newest_level,
+            newest_level: context.newest_level,
         }));
         let setup = session::Setup {
-            view: view.clone(),
-            state_dir: common.state_dir.clone(),
-            newest_level: common.newest_level,
-            logs: LogStreamer::new(engine.socket().to_path_buf(), view.clone()),
-            reverse_tunnels: common.reverse_tunnels.clone(),
+            channels: session::Channels::new(&channels),
+            state_dir: context.state_dir.clone(),
+            newest_level: context.newest_level,
+            logs: LogStreamer::new(
+                engine.socket().to_path_buf(),
+                channels.client.clone(),
+                channels.shutdown.clone(),
+            ),
+            tunnels: TunnelOpener {
+                client: channels.client.clone(),
+                api: context.reverse_tunnels.clone(),
+                relays: channels.relays.clone(),
+                shutdown: channels.shutdown.clone(),
+            },
         };
         self.spawn(session::run(setup, skep_manager::start_session));
-        if common.has_data_plane {
-            self.spawn(network::run(common.clone(), view.clone(), is_new));
-            self.spawn(network::forward_applied_index(view.clone()));
-            self.spawn(anycast::run(view.clone(), common.is_shutting_down.subscribe()));
+        if context.has_data_plane {
+            self.spawn(network::run(
+                context.clone(),
+                network::Channels::new(&channels),
+                is_new,
+            ));
+            self.spawn(network::forward_applied_index(
+                network.clone(),
+                channels.applied.clone(),
+            ));
+            self.spawn(anycast::run(
+                anycast::Channels::new(&channels),
+                context.is_shutting_down.subscribe(),
+            ));
         } else {
-            self.spawn(network::apply_nothing(view.clone()));
+            self.spawn(network::apply_nothing(desired.clone(), channels.applied.clone()));
         }
-        self.spawn(condition::run(view.clone()));
-        self.spawn(local_networks::run(view.clone()));
-        self.spawn(description::run(engine.clone(), view.description.clone()));
-        self.spawn(attachments::run(engine.clone(), view.clone()));
-        self.spawn(attachment_state::run(common.driver.clone(), view.clone()));
-        self.spawn(autostart::run(engine.clone(), view.clone()));
-        for controller in skep_volume::controllers(&volume_context(common, &view)) {
+        self.spawn(condition::run(
+            channels.reporter(),
+            channels.description.subscribe(),
+            manager.clone(),
+            network.clone(),
+        ));
+        self.spawn(local_networks::run(channels.reporter()));
+        self.spawn(description::run(engine.clone(), channels.description.clone()));
+        self.spawn(attachments::run(
+            engine.clone(),
+            channels.client.clone(),
+            desired.clone(),
+        ));
+        self.spawn(attachment_state::run(
+            context.driver.clone(),
+            channels.client.clone(),
+            network.clone(),
+            desired.clone(),
+        ));
+        self.spawn(autostart::run(engine.clone(), network, desired));
+        for controller in skep_volume::controllers(&volume_context(context, &channels)) {
             self.spawn(controller);
         }
-        self.spawn(manager_discovery::run(view.clone()));
-        let reporter = view.clone();
+        self.spawn(manager_discovery::run(manager_discovery::Channels::new(
+            &channels,
+        )));
+        let reporter = channels.reporter();
         self.spawn(metrics::run(
-            common.monitoring(),
-            view.monitoring(),
-            common.driver.clone(),
+            context.host_context(),
+            channels.node_context(),
+            context.driver.clone(),
             move |error| {
                 reporter.set_problem(Component::Metrics, error);
             },
         ));
-        let manager = view.manager.subscribe();
-        let clock = &common.clock;
+        let clock = &context.clock;
         self.spawn(skep_acme::run(
-            view.node_id.clone(),
+            channels.node_id.clone(),
             manager.clone(),
             clock.clone(),
         ));
         self.spawn(alerts::run(
-            common.monitoring(),
-            view.node_id.clone(),
+            context.host_context(),
+            channels.node_id.clone(),
             manager.clone(),
         ));
         self.spawn(controller::run(
             manager,
-            common.socket.clone(),
-            common.ui.clone(),
+            context.socket.clone(),
+            context.ui.clone(),
             clock.clone(),
         ));
     }
 
     /// Runs `work` as a task, and drops it when the membership ends.
     fn spawn(&mut self, work: impl Future<Output = ()> + Send + 'static) {
-        let shutdown = self.view.shutdown.clone();
+        let shutdown = self.channels.shutdown.clone();
         self.tasks.spawn(async move {
             shutdown.run_until_cancelled(work).await;
         });
@@ -189,13 +228,13 @@ impl Member {
         self.initial_unlock_key.clone()
     }
 
-    pub fn view(&self) -> &View {
-        &self.view
+    pub fn channels(&self) -> &MemberChannels {
+        &self.channels
     }
 
     /// Stops the async tasks, including the reconciler. The network keeps running.
     pub async fn quiesce(mut self) -> Member {
-        self.view.shutdown.cancel();
+        self.channels.shutdown.cancel();
         while let Some(ended) = self.tasks.join_next().await {
             if let Err(error) = ended {
                 tracing::error!(error = %chain(&error), "a task of the membership");
@@ -209,10 +248,10 @@ impl Member {
     pub async fn stop(self, remove: bool) -> Vec<String> {
         let quiesced = self.quiesce().await;
         let mut errors = Vec::new();
-        match quiesced.view.network() {
+        match quiesced.channels.network() {
             Some(network) => errors.extend(network.stop(remove).await.err().map(|e| chain(&e))),
             // The network may have started partly, or be left from an earlier run.
-            None if remove => errors.extend(quiesced.leftover.remove().await.iter().map(|e| chain(e))),
+            None if remove => errors.extend(quiesced.network_cleanup.remove().await.iter().map(|e| chain(e))),
             None => {}
         }
         let running = quiesced.running.lock().await.take();
@@ -222,29 +261,29 @@ impl Member {
         if remove {
             // The state directory is emptied next. An assignment cache that is written after that would block
             // the next init or join.
-            quiesced.view.writes.close();
-            quiesced.view.writes.wait().await;
+            quiesced.channels.writes.close();
+            quiesced.channels.writes.wait().await;
         }
         errors
     }
 }
 
-fn volume_context(common: &Common, view: &View) -> skep_volume::NodeContext {
+fn volume_context(context: &AgentContext, channels: &MemberChannels) -> skep_volume::NodeContext {
     skep_volume::NodeContext {
-        node_id: view.node_id.clone(),
-        cluster_id: view.cluster_id.clone(),
-        address: view.address.clone(),
-        state_dir: common.state_dir.clone(),
-        run_dir: common.run_dir(),
-        engine: common.engine.clone(),
-        clock: common.clock.clone(),
-        client: view.client.clone(),
-        identity: view.identity.subscribe(),
-        manager: view.manager.subscribe(),
-        desired: view.desired.subscribe(),
-        statuses: view.statuses.subscribe(),
-        relays: view.relays.clone(),
+        node_id: channels.node_id.clone(),
+        cluster_id: channels.cluster_id.clone(),
+        address: channels.address.clone(),
+        state_dir: context.state_dir.clone(),
+        run_dir: context.run_dir(),
+        engine: context.engine.clone(),
+        clock: context.clock.clone(),
+        client: channels.client.clone(),
+        identity: channels.identity.subscribe(),
+        manager: channels.manager.subscribe(),
+        desired: channels.desired.subscribe(),
+        statuses: channels.statuses.subscribe(),
+        relays: channels.relays.clone(),
         freezing: Arc::default(),
-        writes: view.writes.clone(),
+        writes: channels.writes.clone(),
     }
 }

@@ -2,7 +2,7 @@
 //! Also decides when to retry a failed step, and when to show its error. `core/plan.rs` chooses each task's
 //! next step, and `reconciler/worker.rs` runs the step.
 //!
-//! The loop reads `watch<Desired>`, the network and Docker's events, and writes `watch<Statuses>`. It owns
+//! The loop reads the assignments, the network and Docker's events, and writes the task statuses. It owns
 //! the observed state. Slow Engine calls run concurrently, at most one per task, and send back a result. An
 //! event or a result only triggers a new inspection of its container. The exception is a container's exit,
 //! which is taken from the event itself.
@@ -22,21 +22,23 @@ use skep_docker::engine::{ContainerEvent, Engine, EngineError};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_host::error_format::chain;
-use skep_model::TaskState;
-use skep_model::desired::DesiredState;
+use skep_model::desired::{DesiredState, Statuses};
+use skep_model::{NodeDescription, TaskState};
+use skep_network::Network;
 use skep_orchestrator::docker_socket::Sockets;
 use skep_volume::identity::prepare::Preparer;
 use skep_volume::local::store::Store;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::core::condition::Component;
 use crate::core::container_list::{needs_inspection, without_inspection};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
 use crate::core::stale_files::stale_tasks;
-use crate::state::View;
+use crate::state::{ConditionReporter, MemberChannels};
 
 mod call_limiter;
 mod etc_files;
@@ -64,13 +66,38 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the shutdown waits for Engine calls that are in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The channels that the reconciler uses.
+pub struct Channels {
+    has_data_plane: bool,
+    desired: watch::Receiver<DesiredState>,
+    network: watch::Receiver<Option<Arc<Network>>>,
+    statuses: watch::Sender<Statuses>,
+    description: watch::Sender<Option<NodeDescription>>,
+    reporter: ConditionReporter,
+    shutdown: CancellationToken,
+}
+
+impl Channels {
+    pub fn new(all: &MemberChannels) -> Channels {
+        Channels {
+            has_data_plane: all.has_data_plane,
+            desired: all.desired.subscribe(),
+            network: all.network.subscribe(),
+            statuses: all.statuses.clone(),
+            description: all.description.clone(),
+            reporter: all.reporter(),
+            shutdown: all.shutdown.clone(),
+        }
+    }
+}
+
 /// The reconciler's dependencies.
 pub struct Setup {
     pub engine: Engine,
     pub files: TaskFiles,
     pub sockets: Sockets,
     pub gateway: GatewayFiles,
-    pub view: View,
+    pub channels: Channels,
 }
 
 struct ActionResult {
@@ -104,7 +131,7 @@ fn parallel_starts() -> usize {
 /// Runs until shutdown. Containers keep running afterwards.
 pub async fn run(setup: Setup) {
     let reconciler = Reconciler::new(setup);
-    let shutdown = reconciler.worker.view.shutdown.clone();
+    let shutdown = reconciler.worker.channels.shutdown.clone();
     let calls = reconciler.worker.calls.clone();
     // The sweep runs in a separate task, because the disk may hang.
     let worker = reconciler.worker.clone();
@@ -133,7 +160,7 @@ impl Reconciler {
             engine: setup.engine,
             files: setup.files,
             sockets: setup.sockets,
-            view: setup.view,
+            channels: setup.channels,
             limiter: CallLimiter::new(parallel_starts(), PERMIT_TIMEOUT),
             pulls: Pulls::default(),
             may_have_own_images: Mutex::new(true),
@@ -142,7 +169,7 @@ impl Reconciler {
         };
         Reconciler {
             inspections: Inspections::new(worker.engine.clone()),
-            desired: worker.view.desired.subscribe(),
+            desired: worker.channels.desired.clone(),
             worker: Arc::new(worker),
             observed: Observed::default(),
             backoffs: BTreeMap::new(),
@@ -162,7 +189,7 @@ impl Reconciler {
             match self.attach_to_engine().await {
                 Ok(events) => {
                     backoff.reset();
-                    self.worker.view.set_problem(Component::Engine, None);
+                    self.worker.channels.reporter.set_problem(Component::Engine, None);
                     let error = self.run_connected(events).await;
                     lost_at = Instant::now();
                     tracing::warn!(error = %chain(&error), "lost the Docker Engine");
@@ -173,7 +200,8 @@ impl Reconciler {
                         let problem =
                             "the Docker Engine of this node does not answer: see systemctl status docker";
                         self.worker
-                            .view
+                            .channels
+                            .reporter
                             .set_problem(Component::Engine, Some(problem.to_string()));
                     }
                 }
@@ -186,7 +214,10 @@ impl Reconciler {
     async fn attach_to_engine(&mut self) -> Result<mpsc::Receiver<Event>, EngineError> {
         self.worker.engine.negotiate().await?;
         let info = self.worker.engine.info().await?;
-        self.worker.view.description.send_replace(Some(info.description));
+        self.worker
+            .channels
+            .description
+            .send_replace(Some(info.description));
         let events = events::subscribe(&self.worker.engine)?;
         self.list_containers().await?;
         // A container that restarted while events were missed has the same list entry, but another process.
@@ -360,7 +391,7 @@ impl Reconciler {
 
     fn publish(&self) {
         let statuses = Arc::new(self.observed.statuses.clone());
-        self.worker.view.statuses.send_replace(statuses);
+        self.worker.channels.statuses.send_replace(statuses);
     }
 
     /// Handles one event and all events queued behind it.
@@ -444,7 +475,7 @@ impl Reconciler {
     }
 
     fn clean_up_networks(&self) {
-        let Some(network) = self.worker.view.network() else {
+        let Some(network) = self.worker.network() else {
             return;
         };
         tokio::spawn(async move {

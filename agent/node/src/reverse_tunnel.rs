@@ -2,24 +2,36 @@
 //! manager, and hands the connection to this node's API. `control/api/src/remote/inbound.rs` limits what the
 //! manager may ask for.
 
+use std::sync::Arc;
+
 use skep_api::InboundTunnel;
 use skep_host::error_format::chain;
-use skep_manager::TunnelRequest;
-use tokio::sync::mpsc;
+use skep_manager::{NodeClient, TunnelRequest};
+use tokio::sync::{broadcast, mpsc};
+use tokio_util::sync::CancellationToken;
 
-use crate::state::View;
+/// Opens the reverse tunnels that managers request.
+pub struct TunnelOpener {
+    pub client: Arc<NodeClient>,
+    /// Passes the tunnels to this node's API.
+    pub api: mpsc::Sender<InboundTunnel>,
+    /// Passes requests about volumes to the volume controllers.
+    pub relays: broadcast::Sender<TunnelRequest>,
+    pub shutdown: CancellationToken,
+}
 
-/// Opens a reverse tunnel in the background, and returns at once.
-pub fn open(view: &View, api: &mpsc::Sender<InboundTunnel>, request: TunnelRequest) {
-    if !request.move_id.is_empty() {
-        if view.relays.send(request).is_err() {
-            tracing::debug!("a manager relays a move of volumes for which this node is not ready");
+impl TunnelOpener {
+    /// Opens a reverse tunnel in the background, and returns at once.
+    pub fn open(&self, request: TunnelRequest) {
+        if !request.move_id.is_empty() {
+            if self.relays.send(request).is_err() {
+                tracing::debug!("a manager relays a move of volumes for which this node is not ready");
+            }
+            return;
         }
-        return;
-    }
-    let client = view.client.clone();
-    let api = api.clone();
-    tokio::spawn(view.shutdown.clone().run_until_cancelled_owned(async move {
+        let client = self.client.clone();
+        let api = self.api.clone();
+        tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
         match client.open_tunnel(&request).await {
             Ok(stream) => {
                 if api.send(InboundTunnel { stream, request }).await.is_err() {
@@ -31,4 +43,5 @@ pub fn open(view: &View, api: &mpsc::Sender<InboundTunnel>, request: TunnelReque
             }
         }
     }));
+    }
 }

@@ -3,21 +3,25 @@
 //! again.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use skep_api::InboundTunnel;
 use skep_common::blocking::in_place;
 use skep_host::error_format::chain;
-use skep_manager::{NodeMessage, NodeStatus, SessionConfig, SessionEvent, SessionHandle};
-use skep_model::desired::DesiredState;
-use tokio::sync::mpsc;
+use skep_manager::{
+    Credentials, Manager, NodeMessage, NodeStatus, SessionConfig, SessionEvent, SessionHandle,
+};
+use skep_model::desired::{DesiredState, Statuses};
+use skep_model::{Managers, NodeDescription};
+use tokio::sync::watch;
 use tokio::time::{interval, sleep, timeout};
+use tokio_util::task::TaskTracker;
 
 use crate::core::reports::SentStatuses;
 use crate::io::seen_index::SeenIndexFile;
 use crate::logs::LogStreamer;
-use crate::reverse_tunnel;
-use crate::state::{SessionStatus, View};
+use crate::reverse_tunnel::TunnelOpener;
+use crate::state::{ConditionReporter, MemberChannels, SessionStatus};
 use crate::state_store::Storage;
 
 #[cfg(test)]
@@ -31,23 +35,59 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a new client is started.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 
+/// The channels and addresses that the session uses.
+pub struct Channels {
+    address: String,
+    data_path_address: String,
+    advertise: String,
+    credentials: Credentials,
+    manager: watch::Receiver<Option<Arc<Manager>>>,
+    description: watch::Receiver<Option<NodeDescription>>,
+    statuses: watch::Receiver<Statuses>,
+    applied: watch::Receiver<u64>,
+    desired: watch::Sender<DesiredState>,
+    managers: watch::Sender<Managers>,
+    session_status: watch::Sender<SessionStatus>,
+    reporter: ConditionReporter,
+    writes: TaskTracker,
+}
+
+impl Channels {
+    pub fn new(all: &MemberChannels) -> Channels {
+        Channels {
+            address: all.address.clone(),
+            data_path_address: all.data_path_address.clone(),
+            advertise: all.advertise.clone(),
+            credentials: all.credentials.clone(),
+            manager: all.manager.subscribe(),
+            description: all.description.subscribe(),
+            statuses: all.statuses.subscribe(),
+            applied: all.applied.subscribe(),
+            desired: all.desired.clone(),
+            managers: all.managers.clone(),
+            session_status: all.session_status.clone(),
+            reporter: all.reporter(),
+            writes: all.writes.clone(),
+        }
+    }
+}
+
 /// The session's dependencies.
 pub struct Setup {
-    pub view: View,
+    pub channels: Channels,
     pub state_dir: PathBuf,
     /// The newest feature level that this agent supports.
     pub newest_level: u32,
     pub logs: LogStreamer,
-    /// Receives the reverse tunnels from managers to this node's API.
-    pub reverse_tunnels: mpsc::Sender<InboundTunnel>,
+    pub tunnels: TunnelOpener,
 }
 
 struct Session {
-    view: View,
+    channels: Channels,
     storage: Storage,
     high_water_mark: SeenIndexFile,
     logs: LogStreamer,
-    reverse_tunnels: mpsc::Sender<InboundTunnel>,
+    tunnels: TunnelOpener,
     /// The last node status that was given to the client.
     node_status: NodeStatus,
     connected: bool,
@@ -57,21 +97,25 @@ struct Session {
 
 /// Runs until it is dropped. `connect` starts a client, which finds the leader and reconnects by itself.
 pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle) {
-    let view = setup.view;
-    let seen = SeenIndexFile::new(&setup.state_dir, view.writes.clone());
+    let channels = setup.channels;
+    let seen = SeenIndexFile::new(&setup.state_dir, channels.writes.clone());
     let mut session = Session {
-        storage: Storage::new(&setup.state_dir, view.clone()),
+        storage: Storage::new(
+            &setup.state_dir,
+            channels.reporter.clone(),
+            channels.writes.clone(),
+        ),
         node_status: NodeStatus {
-            address: view.address.clone(),
-            data_path_address: view.data_path_address.clone(),
+            address: channels.address.clone(),
+            data_path_address: channels.data_path_address.clone(),
             newest_level: setup.newest_level,
             seen: in_place(|| seen.load()),
             ..NodeStatus::default()
         },
-        view,
+        channels,
         high_water_mark: seen,
         logs: setup.logs,
-        reverse_tunnels: setup.reverse_tunnels,
+        tunnels: setup.tunnels,
         connected: false,
         reported: SentStatuses::default(),
         acknowledged: 0,
@@ -81,7 +125,7 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
         session.storage.check().await;
         session.node_status = session.current_node_status();
         let client = connect(SessionConfig {
-            credentials: session.view.credentials.clone(),
+            credentials: session.channels.credentials.clone(),
             hello: session.node_status.clone(),
         });
         let reason = session.serve(client).await;
@@ -95,10 +139,14 @@ impl Session {
     /// Returns why the client must be replaced: it has ended, it hangs, or its assignments cannot be applied
     /// to the current ones.
     async fn serve(&mut self, mut client: SessionHandle) -> String {
-        let mut condition = self.view.condition.subscribe();
-        let mut description = self.view.description.subscribe();
-        let mut statuses = self.view.statuses.subscribe();
-        let mut applied = self.view.applied.subscribe();
+        let mut condition = self.channels.reporter.subscribe();
+        let mut description = self.channels.description.clone();
+        let mut statuses = self.channels.statuses.clone();
+        let mut applied = self.channels.applied.clone();
+        // The session sends the current values when it connects, so only later changes count.
+        description.mark_unchanged();
+        statuses.mark_unchanged();
+        applied.mark_unchanged();
         let mut resend = interval(RESEND_INTERVAL);
         loop {
             let result = tokio::select! {
@@ -112,7 +160,7 @@ impl Session {
                 Ok(()) = applied.changed() => self.acknowledge(&client).await,
                 _ = resend.tick() => {
                     self.storage.check().await;
-                    self.reported.forget_unconfirmed(&self.view.desired.borrow().items);
+                    self.reported.forget_unconfirmed(&self.channels.desired.borrow().items);
                     self.report_tasks(&client).await
                 }
             };
@@ -129,7 +177,7 @@ impl Session {
                 self.connected = true;
                 self.reported = SentStatuses::default();
                 self.acknowledged = 0;
-                self.view.session_status.send_replace(SessionStatus {
+                self.channels.session_status.send_replace(SessionStatus {
                     manager: Some(manager),
                     last_error: String::new(),
                 });
@@ -138,7 +186,7 @@ impl Session {
                 self.acknowledge(client).await?;
             }
             SessionEvent::Assignments(message) => {
-                let folded = self.view.desired.borrow().apply(&message);
+                let folded = self.channels.desired.borrow().apply(&message);
                 self.apply_assignments(folded.map_err(|error| error.to_string())?)
                     .await;
                 self.report_tasks(client).await?;
@@ -149,7 +197,7 @@ impl Session {
                 }
             }
             SessionEvent::Log(request) => self.logs.send(request),
-            SessionEvent::Visit(request) => reverse_tunnel::open(&self.view, &self.reverse_tunnels, request),
+            SessionEvent::Visit(request) => self.tunnels.open(request),
             SessionEvent::Disconnected { reason } => self.handle_disconnect(reason),
         }
         Ok(())
@@ -160,25 +208,25 @@ impl Session {
         self.storage.store(&desired).await;
         if let Some(mut managers) = desired.managers() {
             // The swarm may still know this node's own manager by an address that is gone.
-            let own = &self.view.advertise;
-            if self.view.manager().is_some() && !managers.addresses.contains(own) {
+            let own = &self.channels.advertise;
+            if self.channels.manager.borrow().is_some() && !managers.addresses.contains(own) {
                 managers.addresses.push(own.clone());
             }
-            self.view.managers.send_replace(managers);
+            self.channels.managers.send_replace(managers);
         }
         tracing::debug!(index = desired.index, items = desired.items.len(), "assignments");
-        self.view.desired.send_replace(desired);
+        self.channels.desired.send_replace(desired);
     }
 
     fn handle_disconnect(&mut self, reason: String) {
         self.connected = false;
         tracing::warn!(%reason, "no session");
-        self.view.session_status.send_replace(SessionStatus {
+        self.channels.session_status.send_replace(SessionStatus {
             manager: None,
             last_error: reason,
         });
         // The next session begins with a COMPLETE set; until then nothing is deleted.
-        self.view.desired.send_if_modified(|desired| {
+        self.channels.desired.send_if_modified(|desired| {
             desired.complete = false;
             // Receivers need not be woken for this change.
             false
@@ -186,11 +234,9 @@ impl Session {
     }
 
     fn current_node_status(&self) -> NodeStatus {
-        let engine = self.view.description.borrow().clone();
-        self.view
-            .condition
-            .borrow()
-            .node_status(&self.node_status, engine)
+        let engine = self.channels.description.borrow().clone();
+        let condition = self.channels.reporter.subscribe();
+        condition.borrow().node_status(&self.node_status, engine)
     }
 
     /// Sends the node status if it has changed.
@@ -208,10 +254,10 @@ impl Session {
         if !self.connected {
             return Ok(());
         }
-        let statuses = self.view.statuses.borrow().clone();
+        let statuses = self.channels.statuses.borrow().clone();
         let reports = self
             .reported
-            .take_due(&self.view.desired.borrow().items, &statuses);
+            .take_due(&self.channels.desired.borrow().items, &statuses);
         if reports.is_empty() {
             return Ok(());
         }
@@ -221,7 +267,7 @@ impl Session {
     /// Reports the index of the assignments that this node's tables have applied. The managers release a
     /// stopping task only after that.
     async fn acknowledge(&mut self, client: &SessionHandle) -> Result<(), String> {
-        let applied = *self.view.applied.borrow();
+        let applied = *self.channels.applied.borrow();
         if !self.connected || applied <= self.acknowledged {
             return Ok(());
         }

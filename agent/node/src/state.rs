@@ -1,5 +1,5 @@
-//! The state that the parts of the agent share. [`Common`] always exists. [`View`] holds the channels that
-//! are used while the node is in a swarm. This file starts no tasks.
+//! The state that the parts of the agent share. [`AgentContext`] always exists. [`MemberChannels`] exists
+//! while the node is in a swarm. This file starts no tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::core::condition::{Component, Condition};
 
 /// The agent's state that exists whether or not the node is in a swarm.
 #[derive(Clone, Debug)]
-pub struct Common {
+pub struct AgentContext {
     pub state_dir: PathBuf,
     pub files: TaskFiles,
     pub pin_dir: PathBuf,
@@ -60,14 +60,15 @@ pub struct Common {
     pub ui: watch::Sender<controller::DashboardStatus>,
 }
 
-impl Common {
+impl AgentContext {
     /// The directory that holds the network namespace of encrypted networks, and the sockets of their
     /// devices.
     pub(crate) fn run_dir(&self) -> PathBuf {
         self.socket.parent().map(PathBuf::from).unwrap_or_default()
     }
 
-    pub fn monitoring(&self) -> HostContext {
+    /// The part of this context that monitoring uses.
+    pub fn host_context(&self) -> HostContext {
         HostContext {
             state_dir: self.state_dir.clone(),
             engine: self.engine.clone(),
@@ -81,8 +82,8 @@ impl Common {
         docker_socket::for_containers(&self.socket, self.engine.socket())
     }
 
-    /// The resources that a stopped network may have left behind.
-    pub fn leftover(&self) -> NetworkCleanup {
+    /// Returns a handle that removes what a stopped network has left behind.
+    pub fn network_cleanup(&self) -> NetworkCleanup {
         NetworkCleanup {
             driver: self.driver.clone(),
             engine: self.engine.clone(),
@@ -93,12 +94,13 @@ impl Common {
     }
 }
 
-/// The channels of one membership. Each task of the membership has a clone. Any task may read a channel; the
-/// comments name the tasks that write.
+/// All channels of one membership, and the node's addresses. `Member` and the daemon hold this struct. Each
+/// async task gets only the channels that it uses: a receiver to read, or a sender to write.
 ///
-/// A channel stays open while a clone exists. Outside of the membership's tasks, wait with [`View::until`].
+/// The channels stay open while a clone exists, even after the membership has ended. Code outside of the
+/// membership's tasks must therefore wait with [`MemberChannels::wait_for`].
 #[derive(Clone)]
-pub struct View {
+pub struct MemberChannels {
     pub node_id: String,
     pub cluster_id: String,
     /// Routable address of this node, without port.
@@ -109,7 +111,7 @@ pub struct View {
     pub advertise: String,
     /// Set if the data path address is behind one-to-one NAT.
     pub nat: Option<Nat>,
-    /// See [`Common::has_data_plane`].
+    /// See [`AgentContext::has_data_plane`].
     pub has_data_plane: bool,
     pub credentials: Credentials,
     pub client: Arc<NodeClient>,
@@ -119,7 +121,7 @@ pub struct View {
     pub manager: watch::Sender<Option<Arc<Manager>>>,
     /// Written by `member/role.rs`.
     pub role_status: watch::Sender<RoleStatus>,
-    /// The managers' addresses. Written by the session, and by [`View::add_manager`].
+    /// The managers' addresses. Written by the session, and by [`add_manager`].
     pub managers: watch::Sender<Managers>,
     /// The node's assignments. Written by the session.
     pub desired: watch::Sender<DesiredState>,
@@ -135,7 +137,7 @@ pub struct View {
     /// Raft index of the assignments that the network has applied, or 0 if none yet. Written by
     /// `member/network.rs`.
     pub applied: watch::Sender<u64>,
-    /// The node's facts and problems. Every task writes its own, with [`View::note`].
+    /// The node's facts and problems. Every task writes its own, through a [`ConditionReporter`].
     pub condition: watch::Sender<Condition>,
     /// Requests to open a reverse tunnel to a manager, which relays a volume move or replication. Written by
     /// the session. If the queue is full, the oldest request is dropped, and the source connects again.
@@ -147,7 +149,7 @@ pub struct View {
     pub writes: TaskTracker,
 }
 
-impl View {
+impl MemberChannels {
     /// Records that the node is behind NAT. The addresses must be set already.
     pub fn set_nat(&mut self, nat: Nat) {
         self.nat = Some(nat);
@@ -155,11 +157,12 @@ impl View {
             .local_manager(&self.advertise)
             .map(|local| (self.advertise.clone(), local.to_string()));
         self.client = Arc::new(NodeClient::new(self.credentials.clone()));
-        self.update_condition(|condition| condition.local_address = nat.local.to_string());
+        self.reporter()
+            .update(|condition| condition.local_address = nat.local.to_string());
     }
 
-    /// Creates a view with empty channels and no addresses.
-    pub fn new(identity: Identity, managers: Managers, clock: Clock) -> View {
+    /// Creates empty channels, without addresses.
+    pub fn new(identity: Identity, managers: Managers, clock: Clock) -> MemberChannels {
         let node_id = identity.node_id.clone();
         let cluster_id = identity.cluster_id.clone();
         let identity = watch::Sender::new(identity);
@@ -170,7 +173,7 @@ impl View {
             managers: managers.subscribe(),
             clock,
         };
-        View {
+        MemberChannels {
             desired: watch::Sender::new(DesiredState {
                 node_id: node_id.clone(),
                 ..DesiredState::default()
@@ -200,7 +203,8 @@ impl View {
         }
     }
 
-    pub fn monitoring(&self) -> skep_monitoring::NodeContext {
+    /// The channels that monitoring reads.
+    pub fn node_context(&self) -> skep_monitoring::NodeContext {
         skep_monitoring::NodeContext {
             node_id: self.node_id.clone(),
             address: self.address.clone(),
@@ -223,7 +227,7 @@ impl View {
         self.network.borrow().clone()
     }
 
-    /// Waits until the value of `channel` satisfies `predicate`. `None`: the membership has ended.
+    /// Waits until the value of `channel` satisfies `predicate`. Returns `None` if the membership ends first.
     pub async fn wait_for<T: Clone>(
         &self,
         channel: &watch::Sender<T>,
@@ -234,9 +238,38 @@ impl View {
         self.shutdown.run_until_cancelled(wanted).await.flatten()
     }
 
-    /// Updates the node's condition, and returns whether it changed. The session reports it to the managers.
-    pub fn update_condition(&self, change: impl FnOnce(&mut Condition)) -> bool {
-        self.condition.send_if_modified(|condition| {
+    pub fn reporter(&self) -> ConditionReporter {
+        ConditionReporter(self.condition.clone())
+    }
+
+    pub fn problem(&self, component: Component) -> Option<String> {
+        self.reporter().problem(component)
+    }
+}
+
+/// Gives the session and this node's manager one more `host:port` to try. The address stays until the
+/// managers send their own list.
+pub fn add_manager(managers: &watch::Sender<Managers>, own_manager: Option<&Manager>, address: &str) {
+    if let Some(manager) = own_manager {
+        manager.add_peer_hint(address);
+    }
+    managers.send_if_modified(|managers| {
+        let is_new = !managers.addresses.iter().any(|known| known == address);
+        if is_new {
+            managers.addresses.push(address.to_string());
+        }
+        is_new
+    });
+}
+
+/// Records a task's facts and problems in the node's condition, which the session sends to the leader.
+#[derive(Clone)]
+pub struct ConditionReporter(watch::Sender<Condition>);
+
+impl ConditionReporter {
+    /// Updates the condition, and returns whether it changed.
+    pub fn update(&self, change: impl FnOnce(&mut Condition)) -> bool {
+        self.0.send_if_modified(|condition| {
             let before = condition.clone();
             change(condition);
             *condition != before
@@ -245,26 +278,15 @@ impl View {
 
     /// Sets a component's problem, or clears it with `None`. Returns whether that changed anything.
     pub fn set_problem(&self, component: Component, text: Option<String>) -> bool {
-        self.update_condition(|condition| condition.set_problems(component, text))
+        self.update(|condition| condition.set_problems(component, text))
     }
 
     pub fn problem(&self, component: Component) -> Option<String> {
-        self.condition.borrow().problem(component).cloned()
+        self.0.borrow().problem(component).cloned()
     }
 
-    /// Gives the session and this node's manager one more `host:port` to try. It stays until the managers
-    /// send their own list.
-    pub fn add_manager(&self, address: &str) {
-        if let Some(manager) = self.manager() {
-            manager.add_peer_hint(address);
-        }
-        self.managers.send_if_modified(|managers| {
-            let is_new = !managers.addresses.iter().any(|known| known == address);
-            if is_new {
-                managers.addresses.push(address.to_string());
-            }
-            is_new
-        });
+    pub fn subscribe(&self) -> watch::Receiver<Condition> {
+        self.0.subscribe()
     }
 }
 
@@ -286,9 +308,9 @@ pub struct SessionStatus {
 }
 
 #[cfg(test)]
-impl View {
+impl MemberChannels {
     /// The channels of the worker `n1`, which has no certificate and knows no manager.
-    pub fn for_tests() -> View {
+    pub fn for_tests() -> MemberChannels {
         let identity = Identity {
             node_id: "n1".to_string(),
             cluster_id: "c1".to_string(),
@@ -298,6 +320,6 @@ impl View {
             key_pem: String::new(),
             root_pem: String::new(),
         };
-        View::new(identity, Managers::default(), Clock::default())
+        MemberChannels::new(identity, Managers::default(), Clock::default())
     }
 }

@@ -12,10 +12,11 @@ use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_model::desired::DesiredState;
 use tokio::task::JoinHandle;
+use tokio_util::task::TaskTracker;
 
 use crate::core::condition::Component;
 use crate::io::assignment_cache::AssignmentCache;
-use crate::state::View;
+use crate::state::ConditionReporter;
 
 /// The timeout for a write. A busy disk may take this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,7 +30,8 @@ pub struct Storage {
     /// The write in flight. There is at most one, even if the disk hangs.
     job: Option<JoinHandle<WriteOutcome>>,
     is_stalled: bool,
-    view: View,
+    reporter: ConditionReporter,
+    writes: TaskTracker,
 }
 
 struct WriteOutcome {
@@ -38,13 +40,14 @@ struct WriteOutcome {
 }
 
 impl Storage {
-    pub fn new(state_dir: &Path, view: View) -> Storage {
+    pub fn new(state_dir: &Path, reporter: ConditionReporter, writes: TaskTracker) -> Storage {
         Storage {
             state_dir: state_dir.to_path_buf(),
             unwritten: None,
             job: None,
             is_stalled: false,
-            view,
+            reporter,
+            writes,
         }
     }
 
@@ -61,9 +64,8 @@ impl Storage {
             let job = self.job.get_or_insert_with(|| {
                 let state_dir = self.state_dir.clone();
                 let desired = self.unwritten.take();
-                let was_low = self.view.problem(Component::Storage).is_some();
-                self.view
-                    .writes
+                let was_low = self.reporter.problem(Component::Storage).is_some();
+                self.writes
                     .spawn_blocking(move || write(&state_dir, desired, was_low))
             });
             let limit = if self.is_stalled {
@@ -88,7 +90,7 @@ impl Storage {
     }
 
     fn report_problem(&self, problem: Option<String>) {
-        if self.view.set_problem(Component::Storage, problem.clone()) {
+        if self.reporter.set_problem(Component::Storage, problem.clone()) {
             match problem {
                 Some(problem) => tracing::error!(%problem, "this node cannot write its state"),
                 None => tracing::info!("this node can write its state again"),
@@ -123,6 +125,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::state::MemberChannels;
 
     fn set(index: u64) -> DesiredState {
         DesiredState {
@@ -136,9 +139,9 @@ mod tests {
     async fn what_could_not_be_written_is_written_when_the_disk_is_back() {
         let dir = tempfile::tempdir().unwrap();
         let state_dir = dir.path().join("skep");
-        let view = View::for_tests();
-        let problem = || view.problem(Component::Storage);
-        let mut storage = Storage::new(&state_dir, view.clone());
+        let channels = MemberChannels::for_tests();
+        let problem = || channels.problem(Component::Storage);
+        let mut storage = Storage::new(&state_dir, channels.reporter(), channels.writes.clone());
         storage.store(&set(1)).await;
         assert!(problem().unwrap().contains("cannot be used"), "{:?}", problem());
         storage.store(&set(2)).await;
@@ -159,9 +162,9 @@ mod tests {
             let (free, slow) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || slow.recv());
             let dir = tempfile::tempdir().unwrap();
-            let view = View::for_tests();
-            let writes = view.writes.clone();
-            let mut storage = Storage::new(dir.path(), view);
+            let channels = MemberChannels::for_tests();
+            let writes = channels.writes.clone();
+            let mut storage = Storage::new(dir.path(), channels.reporter(), writes.clone());
             assert!(storage.store(&set(1)).now_or_never().is_none());
             drop(storage);
             writes.close();

@@ -14,7 +14,7 @@ use skep_docker::task_files::TaskFiles;
 use skep_manager::Clock;
 use skep_network::Driver;
 use skep_node::daemon::{Daemon, resume};
-use skep_node::state::Common;
+use skep_node::state::AgentContext;
 use skep_sim::SeededRng;
 use skep_sim::scheduler::Process;
 use tokio::net::UnixListener;
@@ -205,7 +205,7 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
     let listener = UnixListener::bind(&socket);
     let relay = UnixListener::bind(run_dir.join("relay.sock"));
     let (visits, from_managers) = mpsc::channel(16);
-    let daemon = Daemon::new(Common {
+    let daemon = Daemon::new(AgentContext {
         files: TaskFiles::new(&state_dir, &run_dir),
         pin_dir: run_dir.join("pins"),
         hook: skep_ebpf_loader::Hook::Clsact,

@@ -1,8 +1,8 @@
 //! Holds the facts that a node has detected about itself, and the list of its problems. Together they form
 //! the node's *condition*. [`Condition::hello`] turns the condition into the node status for the managers.
 //!
-//! To report a new kind of problem, add a [`Component`] here and call `View::set_problem` where the problem
-//! is found.
+//! To report a new kind of problem, add a [`Component`] here and call `ConditionReporter::set_problem` where
+//! the problem is found.
 
 use std::collections::{BTreeMap, BTreeSet};
 

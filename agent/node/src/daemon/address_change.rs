@@ -52,15 +52,15 @@ impl Daemon {
     /// Returns `true` if an address is gone and its interface has another. `seen` holds the addresses whose
     /// interfaces were already checked in this run.
     async fn check_interfaces(&self, seen: &mut BTreeSet<IpAddr>) -> bool {
-        let view = match &*self.state.borrow() {
-            State::Member(view) => view.clone(),
+        let channels = match &*self.state.borrow() {
+            State::Member(channels) => channels.clone(),
             _ => return false,
         };
-        let Ok(snapshot) = self.common.driver.links().snapshot().await else {
+        let Ok(snapshot) = self.context.driver.links().snapshot().await else {
             return false;
         };
-        let own = addresses(&view.address, &view.data_path_address, view.nat);
-        let has_moved = record_interfaces(&self.common, &own, seen, &snapshot);
+        let own = addresses(&channels.address, &channels.data_path_address, channels.nat);
+        let has_moved = record_interfaces(&self.context, &own, seen, &snapshot);
         seen.extend(own);
         has_moved
     }

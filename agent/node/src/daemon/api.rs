@@ -31,7 +31,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{broadcast, watch};
 
 use super::{Daemon, State, attach, dial, endpoints, errors, managers, restart, warnings};
-use crate::state::View;
+use crate::state::MemberChannels;
 
 #[async_trait]
 impl NodeDaemon for Daemon {
@@ -44,13 +44,13 @@ impl NodeDaemon for Daemon {
                 node_id: node_id.clone(),
             },
             State::Broken(error, _) => Membership::Broken { error: error.clone() },
-            State::Member(view) => match view.manager() {
-                Some(manager) => Membership::Manager(node_info(view), manager),
-                None => match &*view.role_status.borrow() {
-                    duty if duty.is_starting => Membership::Pending {
-                        error: duty.error.clone(),
+            State::Member(channels) => match channels.manager() {
+                Some(manager) => Membership::Manager(node_info(channels), manager),
+                None => match &*channels.role_status.borrow() {
+                    role if role.is_starting => Membership::Pending {
+                        error: role.error.clone(),
                     },
-                    _ => Membership::Worker(node_info(view)),
+                    _ => Membership::Worker(node_info(channels)),
                 },
             },
         }
@@ -68,7 +68,7 @@ impl NodeDaemon for Daemon {
         let mut state = self.state.subscribe();
         loop {
             let mut managers = match &*state.borrow_and_update() {
-                State::Member(view) => view.manager.subscribe(),
+                State::Member(channels) => channels.manager.subscribe(),
                 _ => watch::Sender::new(None).subscribe(),
             };
             let is_other =
@@ -87,7 +87,7 @@ impl NodeDaemon for Daemon {
     }
 
     fn has_retained_store(&self) -> bool {
-        !in_place(|| list_retained(&self.common.state_dir)).is_empty()
+        !in_place(|| list_retained(&self.context.state_dir)).is_empty()
     }
 
     async fn init(&self, request: InitRequest) -> Result<String, ApiError> {
@@ -122,15 +122,15 @@ impl NodeDaemon for Daemon {
 
     fn warnings(&self) -> Vec<String> {
         let findings = self
-            .view()
-            .map(|view| warnings::findings(&view))
+            .channels()
+            .map(|channels| warnings::findings(&channels))
             .unwrap_or_default();
         findings.iter().map(Finding::to_line).collect()
     }
 
     fn assignments(&self) -> Arc<Assignments> {
-        self.view()
-            .map(|view| view.desired.borrow().items.clone())
+        self.channels()
+            .map(|channels| channels.desired.borrow().items.clone())
             .unwrap_or_default()
     }
 
@@ -140,7 +140,7 @@ impl NodeDaemon for Daemon {
             host: (record.host_ip, record.host_port).into(),
             container_port: record.container_port,
         };
-        let locals = self.common.driver.connected_endpoints().borrow().clone();
+        let locals = self.context.driver.connected_endpoints().borrow().clone();
         locals
             .iter()
             .map(|(id, local)| (id.clone(), local.ports.iter().map(port).collect()))
@@ -150,8 +150,8 @@ impl NodeDaemon for Daemon {
     fn local_network_ids(&self) -> Arc<BTreeMap<String, String>> {
         // The driver knows the local networks before the overlay is up.
         let twins = self
-            .view()
-            .map(|_| self.common.driver.local_networks().borrow().clone());
+            .channels()
+            .map(|_| self.context.driver.local_networks().borrow().clone());
         twins.unwrap_or_default()
     }
 
@@ -162,19 +162,19 @@ impl NodeDaemon for Daemon {
         links: BTreeMap<String, String>,
         requested: &Addresses,
     ) -> Result<GrantedAttachment, ApiError> {
-        attach::attach(&self.member_view()?, network, names, links, requested).await
+        attach::attach(&self.member_channels()?, network, names, links, requested).await
     }
 
     async fn confirm_attachment(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
-        attach::attached(&self.member_view()?, attachment_id, container_id).await
+        attach::attached(&self.member_channels()?, attachment_id, container_id).await
     }
 
     async fn detach(&self, attachment_id: &str) -> Result<(), ApiError> {
-        attach::detach(&self.member_view()?, attachment_id).await
+        attach::detach(&self.member_channels()?, attachment_id).await
     }
 
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError> {
-        dial::dial(&self.member_view()?, container_id, port).await
+        dial::dial(&self.member_channels()?, container_id, port).await
     }
 
     fn check_route_label(&self, key: &str) -> Result<(), String> {
@@ -182,7 +182,7 @@ impl NodeDaemon for Daemon {
     }
 
     fn sockets(&self) -> Sockets {
-        self.common.sockets()
+        self.context.sockets()
     }
 
     async fn status(&self) -> Status {
@@ -194,8 +194,8 @@ impl NodeDaemon for Daemon {
     }
 
     async fn measure(&self) -> Option<NodeUsageStats> {
-        let node = self.view().map(|view| view.monitoring());
-        Some(measure(&self.common.monitoring(), node.as_ref()).await)
+        let node = self.channels().map(|channels| channels.node_context());
+        Some(measure(&self.context.host_context(), node.as_ref()).await)
     }
 
     async fn dns_status(&self) -> Option<ZoneServerStatus> {
@@ -204,8 +204,8 @@ impl NodeDaemon for Daemon {
 
     async fn inventory(&self, names: &str) -> Option<InventoryResponse> {
         let store = Store {
-            engine: self.common.engine.clone(),
-            state_dir: self.common.state_dir.clone(),
+            engine: self.context.engine.clone(),
+            state_dir: self.context.state_dir.clone(),
         };
         Some(inventory::handle_get(&store, names).await)
     }
@@ -223,20 +223,20 @@ impl NodeDaemon for Daemon {
     }
 
     async fn backups(&self, request: serde_json::Value) -> Result<serde_json::Value, ApiError> {
-        let view = self.member_view()?;
-        let manager = view
+        let channels = self.member_channels()?;
+        let manager = channels
             .manager()
             .ok_or_else(|| errors::error(503, endpoints::NO_MANAGER))?;
-        let response = requests::handle_request(&manager, &view.node_id, request).await;
+        let response = requests::handle_request(&manager, &channels.node_id, request).await;
         response.map_err(|error| errors::error(409, format!("{error:#}")))
     }
 }
 
-fn node_info(view: &View) -> Who {
+fn node_info(channels: &MemberChannels) -> Who {
     Who {
-        node_id: view.node_id.clone(),
-        cluster_id: view.cluster_id.clone(),
-        address: view.address.clone(),
-        managers: managers(view),
+        node_id: channels.node_id.clone(),
+        cluster_id: channels.cluster_id.clone(),
+        address: channels.address.clone(),
+        managers: managers(channels),
     }
 }

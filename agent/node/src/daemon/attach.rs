@@ -14,7 +14,7 @@ use skep_network::Network;
 
 use super::errors::{error, from_client_error, from_control_error};
 use crate::core::condition::{Component, Condition};
-use crate::state::View;
+use crate::state::MemberChannels;
 
 /// Max wait for a committed change to reach this node's assignments or data plane.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 const NETWORK_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn attach(
-    view: &View,
+    channels: &MemberChannels,
     network: &str,
     names: Vec<String>,
     links: BTreeMap<String, String>,
@@ -30,7 +30,7 @@ pub async fn attach(
 ) -> Result<GrantedAttachment, ApiError> {
     let request = CreateAttachment {
         id: object_id(rand::random()),
-        node_id: view.node_id.clone(),
+        node_id: channels.node_id.clone(),
         network: network.to_string(),
         names,
         links,
@@ -39,18 +39,18 @@ pub async fn attach(
         sources: requested.sources.clone(),
     };
     let id = request.id.clone();
-    match view.manager() {
+    match channels.manager() {
         Some(manager) => manager
             .propose(Change::CreateAttachment(request))
             .await
             .map_err(|e| from_control_error(&e))?,
-        None => view
+        None => channels
             .client
             .create_attachment(request)
             .await
             .map_err(|e| from_client_error(&e))?,
     };
-    match prepare_network(view, &id).await {
+    match prepare_network(channels, &id).await {
         Ok((addresses, item, engine_network_id)) => Ok(GrantedAttachment {
             attachment_id: id,
             addresses,
@@ -58,7 +58,7 @@ pub async fn attach(
             engine_network_id,
         }),
         Err(failure) => {
-            if let Err(second) = detach(view, &id).await {
+            if let Err(second) = detach(channels, &id).await {
                 tracing::warn!(error = %chain(&second), "give a reservation back");
             }
             Err(failure)
@@ -68,8 +68,11 @@ pub async fn attach(
 
 /// Waits until the reservation is in this node's assignments, then creates the local network if it is
 /// missing.
-async fn prepare_network(view: &View, id: &str) -> Result<(Addresses, NetworkAssignment, String), ApiError> {
-    let known = view.wait_for(&view.desired, |desired| {
+async fn prepare_network(
+    channels: &MemberChannels,
+    id: &str,
+) -> Result<(Addresses, NetworkAssignment, String), ApiError> {
+    let known = channels.wait_for(&channels.desired, |desired| {
         desired.items.attachments.contains_key(id)
     });
     let known = tokio::time::timeout(PROPAGATION_TIMEOUT, known)
@@ -94,7 +97,7 @@ async fn prepare_network(view: &View, id: &str) -> Result<(Addresses, NetworkAss
                 format!("network {} not found", attachment.network.network_id),
             )
         })?;
-    let network = wait_for_network(view).await?;
+    let network = wait_for_network(channels).await?;
     let mut applied = network.applied();
     if tokio::time::timeout(PROPAGATION_TIMEOUT, applied.wait_for(|&at| at >= desired.index))
         .await
@@ -111,18 +114,18 @@ async fn prepare_network(view: &View, id: &str) -> Result<(Addresses, NetworkAss
 
 /// Waits for the network, which is still starting right after an init or a join. Returns an error at once if
 /// its start has failed.
-async fn wait_for_network(view: &View) -> Result<Arc<Network>, ApiError> {
+async fn wait_for_network(channels: &MemberChannels) -> Result<Arc<Network>, ApiError> {
     let has_failed = |condition: &Condition| condition.problem(Component::NetworkStart).is_some();
     let up = async {
         tokio::select! {
-            up = view.wait_for(&view.network, Option::is_some) => up.flatten(),
-            _ = view.wait_for(&view.condition, has_failed) => None,
+            up = channels.wait_for(&channels.network, Option::is_some) => up.flatten(),
+            _ = channels.wait_for(&channels.condition, has_failed) => None,
         }
     };
     let up = tokio::time::timeout(NETWORK_START_TIMEOUT, up).await;
     up.map_err(|_| error(503, "the network of this node is still coming up"))?
         .ok_or_else(|| {
-            let reason = view.problem(Component::NetworkStart);
+            let reason = channels.problem(Component::NetworkStart);
             let reason = reason.as_deref().unwrap_or("it has stopped");
             error(503, format!("{NOT_UP}: {reason}"))
         })
@@ -136,36 +139,36 @@ fn addresses(given: &[Address]) -> Addresses {
     }
 }
 
-pub async fn attached(view: &View, id: &str, container_id: &str) -> Result<(), ApiError> {
-    update(view, id, Some(container_id.to_string())).await
+pub async fn attached(channels: &MemberChannels, id: &str, container_id: &str) -> Result<(), ApiError> {
+    update(channels, id, Some(container_id.to_string())).await
 }
 
-pub async fn detach(view: &View, id: &str) -> Result<(), ApiError> {
-    update(view, id, None).await
+pub async fn detach(channels: &MemberChannels, id: &str) -> Result<(), ApiError> {
+    update(channels, id, None).await
 }
 
 /// Removes the reservation if `container_id` is `None`. Returns once this node's assignments reflect the
 /// change, because the client's next request reads the container's attachments from them.
-async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(), ApiError> {
+async fn update(channels: &MemberChannels, id: &str, container_id: Option<String>) -> Result<(), ApiError> {
     let request = UpdateAttachment {
         id: id.to_string(),
-        node_id: view.node_id.clone(),
+        node_id: channels.node_id.clone(),
         remove: container_id.is_none(),
         container_id: container_id.clone(),
         stopped: None,
     };
-    match view.manager() {
+    match channels.manager() {
         Some(manager) => manager
             .propose(Change::UpdateAttachment(request))
             .await
             .map_err(|e| from_control_error(&e))?,
-        None => view
+        None => channels
             .client
             .update_attachment(request)
             .await
             .map_err(|e| from_client_error(&e))?,
     };
-    let propagated = view.wait_for(&view.desired, |desired| {
+    let propagated = channels.wait_for(&channels.desired, |desired| {
         let attachment = desired.items.attachments.get(id);
         attachment.is_none_or(|attachment| Some(&attachment.container_id) == container_id.as_ref())
     });

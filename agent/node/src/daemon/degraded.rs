@@ -32,17 +32,17 @@ pub(super) fn start_degraded(daemon: &Daemon, failure: &RunError, slot: &mut Opt
         RunError::Unfinished { .. } => None,
         _ => salvage_membership(daemon),
     };
-    let view = rest.map(|start| {
-        let member = Member::start(&daemon.common, start);
-        let view = member.view().clone();
+    let channels = rest.map(|start| {
+        let member = Member::start(&daemon.context, start);
+        let channels = member.channels().clone();
         *slot = Some(member);
-        view
+        channels
     });
-    daemon.state.send_replace(State::Broken(text, view));
+    daemon.state.send_replace(State::Broken(text, channels));
 }
 
 fn salvage_membership(daemon: &Daemon) -> Option<StartParams> {
-    let state_dir = &daemon.common.state_dir;
+    let state_dir = &daemon.context.state_dir;
     let desired = AssignmentCache::new(state_dir).load_any()?;
     let swarm = desired.items.swarm.as_ref()?.clone();
     let identity = Identity::load(state_dir, None).ok().flatten();
@@ -87,7 +87,7 @@ impl Daemon {
     /// Leaving discards the remaining state, so it requires `--force`. The leftovers of an interrupted init,
     /// join or leave do not.
     pub(super) fn refuse_if_not_forced(&self, force: bool) -> Result<(), ApiError> {
-        let is_left_over = matches!(state_dir::unfinished_step(&self.common.state_dir), Ok(Some(_)));
+        let is_left_over = matches!(state_dir::unfinished_step(&self.context.state_dir), Ok(Some(_)));
         match &*self.state.borrow() {
             State::Broken(text, _) if !force && !is_left_over => Err(error(503, text)),
             _ => Ok(()),

@@ -12,14 +12,18 @@ use skep_common::blocking::blocking;
 use skep_host::error_format::chain;
 use skep_network::io::namespace::run_at_path;
 
-use crate::state::View;
+use crate::state::MemberChannels;
 
 /// On loopback, a listener accepts at once unless its backlog is full.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub async fn dial(view: &View, container_id: &str, port: u16) -> Result<tokio::net::TcpStream, ApiError> {
+pub async fn dial(
+    channels: &MemberChannels,
+    container_id: &str,
+    port: u16,
+) -> Result<tokio::net::TcpStream, ApiError> {
     let refused = |message: String| ApiError { status: 502, message };
-    let pid = pid(view, container_id).ok_or_else(|| refused("its container does not run".to_string()))?;
+    let pid = pid(channels, container_id).ok_or_else(|| refused("its container does not run".to_string()))?;
     let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
     let connected = blocking(move || run_at_path(&path, || connect(port))).await;
     let connected = connected.map_err(|error| refused(chain(&error)))?;
@@ -34,8 +38,8 @@ pub async fn dial(view: &View, container_id: &str, port: u16) -> Result<tokio::n
 }
 
 /// The first process of a task's container.
-fn pid(view: &View, container_id: &str) -> Option<i64> {
-    let statuses = view.statuses.borrow();
+fn pid(channels: &MemberChannels, container_id: &str) -> Option<i64> {
+    let statuses = channels.statuses.borrow();
     let mut containers = statuses.values().filter_map(|status| status.container.as_ref());
     let container = containers.find(|container| container.container_id == container_id)?;
     (container.pid > 0 && container.exit_code.is_none()).then_some(container.pid)

@@ -47,7 +47,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Daemon, State, errors, findings, managers, progress, warnings};
 use crate::core::condition::Component;
-use crate::state::View;
+use crate::state::MemberChannels;
 
 /// How long a request waits for a manager that is starting. The CLI waits 15 s for the response.
 const MANAGER_SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -63,8 +63,8 @@ pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
             add_health_issues(daemon, &mut agent_report.findings).await;
             json!(agent_report)
         }
-        "progress" => match daemon.view() {
-            Some(view) => progress::report(&view).await,
+        "progress" => match daemon.channels() {
+            Some(channels) => progress::report(&channels).await,
             None => Value::Null,
         },
         "net/drops" => json!(drops(daemon).await),
@@ -73,14 +73,15 @@ pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
         "alert" => json!(alerts(daemon).await),
         "gateway/certificates" => json!(gateway_certificates(daemon)),
         "gateway/stats" => json!(gateway_stats(daemon)),
-        "metrics" => json!(
-            daemon
-                .view()
-                .map(|view| metrics::shown(&view.monitoring(), view.problem(Component::Metrics)))
-        ),
+        "metrics" => {
+            json!(daemon.channels().map(|channels| metrics::shown(
+                &channels.node_context(),
+                channels.problem(Component::Metrics)
+            )))
+        }
         "ui" => json!(ui(daemon).await),
         "config" => json!(ConfigResponse {
-            settings: daemon.common.settings.to_vec()
+            settings: daemon.context.settings.to_vec()
         }),
         _ => return None,
     })
@@ -107,7 +108,7 @@ pub async fn handle_action(daemon: &Daemon, path: &str) -> Option<Result<Value, 
         "alert/test" => Some(test_alert(daemon).await.map(|test| json!(test))),
         path if path.starts_with("ui/link/") => Some(ui_link(daemon, path).await.map(|link| json!(link))),
         "shutdown" => {
-            daemon.common.is_shutting_down.send_replace(true);
+            daemon.context.is_shutting_down.send_replace(true);
             Some(Ok(json!({})))
         }
         _ => None,
@@ -126,22 +127,28 @@ async fn ui(daemon: &Daemon) -> UiStatus {
         return unknown(chain(&error));
     }
     let state = manager.state().borrow().clone();
-    controller::status_json(&state, &daemon.common.ui.borrow())
+    controller::status_json(&state, &daemon.context.ui.borrow())
 }
 
 /// `path` is `ui/link/DURATION/read` or `ui/link/DURATION/change`, with a duration such as `8h`.
 async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
-    let view = daemon.member_view()?;
-    let manager = view.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
+    let channels = daemon.member_channels()?;
+    let manager = channels.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
     let mut segments = path.split('/').skip(2);
     let time = segments.next().unwrap_or_default();
     let kind = segments.next();
     let state = manager.state().borrow().clone();
-    let ui_status = daemon.common.ui.borrow().clone();
+    let ui_status = daemon.context.ui.borrow().clone();
     let request = (time, kind == Some("change"));
-    let now = daemon.common.clock.now_s();
+    let now = daemon.context.clock.now_s();
     let name = controller::host_name(&state, now).await;
-    controller::create_link(&state, &ui_status, (&view.address, name.as_deref()), request, now)
+    controller::create_link(
+        &state,
+        &ui_status,
+        (&channels.address, name.as_deref()),
+        request,
+        now,
+    )
 }
 
 /// Rotates the WireGuard keys, and responds with whether this request started a rotation. Fails if the node
@@ -159,19 +166,19 @@ async fn rekey(daemon: &Daemon) -> Result<Value, ApiError> {
 /// Subscribes to the observed flows, until the receiver is dropped.
 pub async fn subscribe_flows(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
-    let flows = network.flows(daemon.common.clock.clone()).await;
+    let flows = network.flows(daemon.context.clock.clone()).await;
     flows.map_err(|error| errors::error(503, chain(&error)))
 }
 
 fn tunnel(daemon: &Daemon) -> Tunnel {
-    let Some(view) = daemon.view() else {
+    let Some(channels) = daemon.channels() else {
         return Tunnel::default();
     };
-    let network = view.network();
+    let network = channels.network();
     let state = network
         .map(|network| network.tunnel().borrow().clone())
         .unwrap_or_default();
-    let items = view.desired.borrow().items.clone();
+    let items = channels.desired.borrow().items.clone();
     let peers = items.peers.values().filter_map(|peer| {
         let way = state.addresses.get(&peer.index)?.last()?;
         Some(TunnelPeer {
@@ -193,12 +200,16 @@ fn tunnel(daemon: &Daemon) -> Tunnel {
 /// returns the swarm's overview.
 async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
     found.extend(backup::check().await);
-    let view = daemon.view()?;
-    let name = hostname(&view).unwrap_or_else(|| view.node_id.clone());
-    let disk = disk_is_full(&view.node_id, &name, &disks(&daemon.common.monitoring()).await);
+    let channels = daemon.channels()?;
+    let name = hostname(&channels).unwrap_or_else(|| channels.node_id.clone());
+    let disk = disk_is_full(
+        &channels.node_id,
+        &name,
+        &disks(&daemon.context.host_context()).await,
+    );
     found.extend(disk.map(|fault| fault.finding));
     // The state of a manager that has stopped is out of date.
-    let manager = view
+    let manager = channels
         .manager()
         .filter(|manager| manager.halted().borrow().is_none())?;
     let state = manager.state().borrow().clone();
@@ -206,16 +217,19 @@ async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<
         &manager,
         &state,
         &mut health::Cache::default(),
-        daemon.common.clock.now_s(),
+        daemon.context.clock.now_s(),
     );
-    found.extend(health::to_findings(health::all(&state, &facts), &view.node_id));
+    found.extend(health::to_findings(
+        health::all(&state, &facts),
+        &channels.node_id,
+    ));
     Some(overview(&state, &facts.reachable_managers))
 }
 
 pub async fn status(daemon: &Daemon) -> Status {
     wait_for_settled_manager(daemon).await;
     let mut found = findings::findings(daemon);
-    let engine = match daemon.common.engine.info().await {
+    let engine = match daemon.context.engine.info().await {
         Ok(info) => {
             found.extend(engine::check(&info, false));
             EngineStatus {
@@ -226,7 +240,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         }
         Err(failure) => {
             // If systemd cannot be queried, report only the Engine's error.
-            let unit_status = unit_status(daemon.common.engine.socket())
+            let unit_status = unit_status(daemon.context.engine.socket())
                 .await
                 .unwrap_or_default();
             found.push(engine::unresponsive(&chain(&failure), &unit_status));
@@ -245,7 +259,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         State::Locked(node_id) => SwarmStatus::Locked { node_id },
         State::Pending(error) | State::Leaving(error) => SwarmStatus::Pending { error },
         State::Broken(error, _) => SwarmStatus::Broken { error },
-        State::Member(view) => SwarmStatus::Active(Box::new(member_status(&view))),
+        State::Member(channels) => SwarmStatus::Active(Box::new(member_status(&channels))),
     };
     Status {
         version: env!("CARGO_PKG_VERSION").to_string(),
@@ -254,23 +268,23 @@ pub async fn status(daemon: &Daemon) -> Status {
         overview,
         engine,
         swarm,
-        damaged_files: findings::damaged_files(&daemon.common),
-        kept_stores: in_place(|| list_retained(&daemon.common.state_dir)),
+        damaged_files: findings::damaged_files(&daemon.context),
+        kept_stores: in_place(|| list_retained(&daemon.context.state_dir)),
     }
 }
 
-fn hostname(view: &View) -> Option<String> {
-    let desired = view.desired.borrow();
-    Some(desired.items.peers.get(&view.node_id)?.hostname.clone())
+fn hostname(channels: &MemberChannels) -> Option<String> {
+    let desired = channels.desired.borrow();
+    Some(desired.items.peers.get(&channels.node_id)?.hostname.clone())
 }
 
-fn member_status(view: &View) -> MemberStatus {
-    let desired = view.desired.borrow().clone();
-    let link = view.session_status.borrow().clone();
-    let network = view.network();
-    let manager = view.manager();
+fn member_status(channels: &MemberChannels) -> MemberStatus {
+    let desired = channels.desired.borrow().clone();
+    let session = channels.session_status.borrow().clone();
+    let network = channels.network();
+    let manager = channels.manager();
     let leader = manager.as_ref().and_then(|m| m.leader().borrow().clone());
-    let duty = view.role_status.borrow().clone();
+    let role = channels.role_status.borrow().clone();
     let halted = manager.as_ref().and_then(|m| m.halted().borrow().clone());
     let network_problems = network.as_ref().map(|n| n.problems().borrow().clone());
     let mut problems: Vec<String> = network_problems
@@ -279,7 +293,7 @@ fn member_status(view: &View) -> MemberStatus {
         .map(|problem| problem.text)
         .collect();
     // The clock has a row of its own.
-    let findings = warnings::findings(view)
+    let findings = warnings::findings(channels)
         .into_iter()
         .filter(|finding| finding.id != "clock");
     problems.extend(findings.map(|finding| finding.to_line()));
@@ -290,16 +304,16 @@ fn member_status(view: &View) -> MemberStatus {
         index: peer.index,
         ready: peer.ready,
     });
-    let is_manager = manager.is_some() || duty.is_starting;
+    let is_manager = manager.is_some() || role.is_starting;
     let swarm = desired.items.swarm.as_ref();
     MemberStatus {
         role: if is_manager { "manager" } else { "worker" }.to_string(),
-        role_error: duty.error,
-        storage_error: view.problem(Component::Storage).unwrap_or_default(),
-        node_id: view.node_id.clone(),
-        hostname: hostname(view),
-        cluster_id: view.cluster_id.clone(),
-        address: view.address.clone(),
+        role_error: role.error,
+        storage_error: channels.problem(Component::Storage).unwrap_or_default(),
+        node_id: channels.node_id.clone(),
+        hostname: hostname(channels),
+        cluster_id: channels.cluster_id.clone(),
+        address: channels.address.clone(),
         manager_error: halted,
         manager_notice: manager.as_ref().and_then(|m| m.notice()),
         level: swarm.map(|swarm| swarm.level),
@@ -308,10 +322,13 @@ fn member_status(view: &View) -> MemberStatus {
         leader_name: leader
             .and_then(|leader| Some(desired.items.peers.get(&leader.node_id)?.hostname.clone())),
         session: SessionStatus {
-            manager: link.manager,
-            error: link.last_error,
+            manager: session.manager,
+            error: session.last_error,
         },
-        managers: managers(view).into_iter().map(|(_, address)| address).collect(),
+        managers: managers(channels)
+            .into_iter()
+            .map(|(_, address)| address)
+            .collect(),
         assignments: AssignmentStatus {
             index: desired.index,
             complete: desired.complete,
@@ -319,17 +336,17 @@ fn member_status(view: &View) -> MemberStatus {
         },
         network: NetworkStatus {
             applied: network.as_ref().map(|n| *n.applied().borrow()),
-            error: view.problem(Component::NetworkStart).unwrap_or_default(),
+            error: channels.problem(Component::NetworkStart).unwrap_or_default(),
             problems,
         },
         nodes: peers.collect(),
-        tasks: tasks(view),
+        tasks: tasks(channels),
     }
 }
 
-fn tasks(view: &View) -> Vec<TaskSummary> {
-    let desired = view.desired.borrow().clone();
-    let statuses = view.statuses.borrow().clone();
+fn tasks(channels: &MemberChannels) -> Vec<TaskSummary> {
+    let desired = channels.desired.borrow().clone();
+    let statuses = channels.statuses.borrow().clone();
     let name = |state: i32| {
         TaskState::try_from(state)
             .map(|s| format!("{s:?}").to_lowercase())
@@ -340,7 +357,11 @@ fn tasks(view: &View) -> Vec<TaskSummary> {
         let state = reported.map_or(0, |s| s.state).max(task.observed_state);
         TaskSummary {
             id: task.id.clone(),
-            name: format!("{}.{}", task.service.name, task.slot_or_node_id(&view.node_id)),
+            name: format!(
+                "{}.{}",
+                task.service.name,
+                task.slot_or_node_id(&channels.node_id)
+            ),
             desired: name(task.desired_state),
             state: name(state),
             error: reported.map(|s| s.err.clone()).unwrap_or_default(),
@@ -350,11 +371,11 @@ fn tasks(view: &View) -> Vec<TaskSummary> {
 }
 
 pub fn ingress(daemon: &Daemon) -> IngressStatus {
-    let Some(view) = daemon.view() else {
+    let Some(channels) = daemon.channels() else {
         return IngressStatus::default();
     };
-    let items = view.desired.borrow().items.clone();
-    let network = view.network();
+    let items = channels.desired.borrow().items.clone();
+    let network = channels.network();
     let (local_ingress, held) = network
         .map(|network| {
             (
@@ -372,17 +393,19 @@ async fn alerts(daemon: &Daemon) -> Fallible<alerts::core::status::AlertStatus> 
     let Some(manager) = daemon.manager() else {
         return Fallible::error(NO_MANAGER);
     };
-    match alerts::list(&manager, daemon.common.clock.now_s()).await {
+    match alerts::list(&manager, daemon.context.clock.now_s()).await {
         Ok(shown) => Fallible::Ok(shown),
         Err(error) => Fallible::error(chain(&error)),
     }
 }
 
 async fn test_alert(daemon: &Daemon) -> Result<AlertTest, ApiError> {
-    let view = daemon.view();
-    let manager = view.as_ref().and_then(|view| Some((view, view.manager()?)));
-    let (view, manager) = manager.ok_or_else(|| errors::error(503, NO_MANAGER))?;
-    alerts::send_test(&manager, &view.node_id).await
+    let channels = daemon.channels();
+    let manager = channels
+        .as_ref()
+        .and_then(|channels| Some((channels, channels.manager()?)));
+    let (channels, manager) = manager.ok_or_else(|| errors::error(503, NO_MANAGER))?;
+    alerts::send_test(&manager, &channels.node_id).await
 }
 
 fn gateway_certificates(daemon: &Daemon) -> Fallible<certificates::CertificateList> {
@@ -390,7 +413,7 @@ fn gateway_certificates(daemon: &Daemon) -> Fallible<certificates::CertificateLi
         return Fallible::error(NO_MANAGER);
     };
     let state = manager.state().borrow().clone();
-    Fallible::Ok(certificates(&state, daemon.common.clock.now_s()))
+    Fallible::Ok(certificates(&state, daemon.context.clock.now_s()))
 }
 
 fn gateway_stats(daemon: &Daemon) -> Fallible<Vec<stats::Row>> {

@@ -23,7 +23,7 @@ use skep_network::core::{peer_addresses, tunnel};
 use super::{Daemon, State, warnings};
 use crate::core::condition::Component;
 use crate::io::nat;
-use crate::state::{Common, View};
+use crate::state::{AgentContext, MemberChannels};
 
 const RECOVERY_REMEDY: &str = "docs/guides/disaster-recovery.md says what to do";
 /// Warns against `--force-new-cluster`: if the other managers still work, it creates a second swarm.
@@ -56,16 +56,16 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
             "docker swarm unlock",
         )],
         State::Broken(error, _) => vec![Finding::error("stored-state", error, RECOVERY_REMEDY)],
-        State::Member(view) => member_findings(view),
+        State::Member(channels) => member_findings(channels),
     };
-    found.extend(controller::finding(&daemon.common.ui.borrow()));
-    found.extend(damaged_files(&daemon.common).iter().map(|path| {
+    found.extend(controller::finding(&daemon.context.ui.borrow()));
+    found.extend(damaged_files(&daemon.context).iter().map(|path| {
         let path = path.display();
         let text = format!("a file was damaged and has been replaced; it is kept as {path}");
         Finding::warning("damaged-file", text, format!("rm {path}"))
     }));
     found.extend(
-        in_place(|| list_retained(&daemon.common.state_dir))
+        in_place(|| list_retained(&daemon.context.state_dir))
             .iter()
             .map(|path| {
                 let path = path.display();
@@ -82,8 +82,8 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
 }
 
 /// Lists the damaged files that were replaced. They are kept for later analysis.
-pub fn damaged_files(common: &Common) -> Vec<PathBuf> {
-    let dirs = [common.state_dir.clone(), common.state_dir.join("network")];
+pub fn damaged_files(context: &AgentContext) -> Vec<PathBuf> {
+    let dirs = [context.state_dir.clone(), context.state_dir.join("network")];
     in_place(|| {
         dirs.iter()
             .flat_map(|dir| checksummed_file::list_damaged(dir))
@@ -91,20 +91,20 @@ pub fn damaged_files(common: &Common) -> Vec<PathBuf> {
     })
 }
 
-fn member_findings(view: &View) -> Vec<Finding> {
-    let mut found: Vec<Finding> = view.condition.borrow().findings().collect();
+fn member_findings(channels: &MemberChannels) -> Vec<Finding> {
+    let mut found: Vec<Finding> = channels.condition.borrow().findings().collect();
     let mut error = |id: &str, text: String, remedy: &str| found.push(Finding::error(id, text, remedy));
-    if let Some(network_error) = view.problem(Component::NetworkStart) {
-        let remedy = match lacks_address(view) {
+    if let Some(network_error) = channels.problem(Component::NetworkStart) {
+        let remedy = match lacks_address(channels) {
             true => ADDRESS_LOST_REMEDY,
             false => "sudo skep doctor looks for the reason; the agent tries again by itself",
         };
         error("network", format!("{NOT_UP}: {network_error}"), remedy);
     }
-    let is_stranded = view
+    let is_stranded = channels
         .manager()
         .is_some_and(|manager| manager.is_waiting_for_disk());
-    if let Some(storage) = view.problem(Component::Storage) {
+    if let Some(storage) = channels.problem(Component::Storage) {
         let text = match is_stranded {
             true => format!("{storage}, so the manager of this node has stopped"),
             false => storage,
@@ -122,13 +122,13 @@ fn member_findings(view: &View) -> Vec<Finding> {
             "make room on the disk of the agent's state directory: the manager starts again by itself",
         );
     }
-    let duty = view.role_status.borrow().clone();
-    if !duty.error.is_empty() {
-        error("role", duty.error, SEE_LOG_REMEDY);
+    let role = channels.role_status.borrow().clone();
+    if !role.error.is_empty() {
+        error("role", role.error, SEE_LOG_REMEDY);
     }
-    let link = view.session_status.borrow().clone();
-    if link.manager.is_none() && !link.last_error.is_empty() {
-        let first = match is_isolated(view) {
+    let session = channels.session_status.borrow().clone();
+    if session.manager.is_none() && !session.last_error.is_empty() {
+        let first = match is_isolated(channels) {
             true => {
                 "check the network of this node first: it reaches no other node. If its network works, start the managers"
             }
@@ -137,41 +137,41 @@ fn member_findings(view: &View) -> Vec<Finding> {
         let remedy = format!("{first}. {RECONNECT_REMEDY}. The tasks of this node go on meanwhile");
         error(
             "session",
-            format!("no manager answers this node: {}", link.last_error),
+            format!("no manager answers this node: {}", session.last_error),
             &remedy,
         );
     }
-    if let Some(network) = &*view.network.borrow() {
+    if let Some(network) = &*channels.network.borrow() {
         found.extend(network.problems().borrow().iter().map(Problem::finding));
     }
-    if let Some(nat) = view.nat.filter(|nat| nat::is_obsolete(*nat)) {
+    if let Some(nat) = channels.nat.filter(|nat| nat::is_obsolete(*nat)) {
         let text = format!(
             "this node assumes NAT and sends from {}, but an interface now has its advertised address {}",
             nat.local, nat.public
         );
         found.push(Finding::warning("nat", text, "systemctl restart skep"));
     }
-    found.extend(manager_findings(view));
-    found.extend(warnings::findings(view));
+    found.extend(manager_findings(channels));
+    found.extend(warnings::findings(channels));
     found
 }
 
 /// Whether no interface of this host has the node's data path address.
-fn lacks_address(view: &View) -> bool {
-    match (view.data_path_address.parse(), system::interfaces()) {
-        (Ok(address), Ok(interfaces)) => !is_local_address(local_address(view.nat, address), &interfaces),
+fn lacks_address(channels: &MemberChannels) -> bool {
+    match (channels.data_path_address.parse(), system::interfaces()) {
+        (Ok(address), Ok(interfaces)) => !is_local_address(local_address(channels.nat, address), &interfaces),
         _ => false,
     }
 }
 
 /// Whether this node reaches no other node. If so, the problem may be its own network.
-fn is_isolated(view: &View) -> bool {
-    let network = view.network();
+fn is_isolated(channels: &MemberChannels) -> bool {
+    let network = channels.network();
     network.is_none_or(|network| network.is_isolated())
 }
 
-fn manager_findings(view: &View) -> Vec<Finding> {
-    let Some(manager) = view.manager() else {
+fn manager_findings(channels: &MemberChannels) -> Vec<Finding> {
+    let Some(manager) = channels.manager() else {
         return Vec::new();
     };
     let mut found = Vec::new();
@@ -186,7 +186,7 @@ fn manager_findings(view: &View) -> Vec<Finding> {
     let notice = manager.notice();
     found.extend(notice.map(|notice| Finding::warning("manager-data", notice, RECOVERY_REMEDY)));
     if manager.leader().borrow().is_none() {
-        let remedy = if is_isolated(view) {
+        let remedy = if is_isolated(channels) {
             ISOLATED_REMEDY
         } else {
             NO_QUORUM_REMEDY
@@ -204,26 +204,26 @@ fn manager_findings(view: &View) -> Vec<Finding> {
 pub fn agent_report(daemon: &Daemon) -> AgentReport {
     AgentReport {
         findings: findings(daemon),
-        member: daemon.view().and_then(|view| member_info(&view)),
+        member: daemon.channels().and_then(|channels| member_info(&channels)),
     }
 }
 
 /// Returns `None` until the managers have sent this node's swarm assignment.
-fn member_info(view: &View) -> Option<MemberInfo> {
-    let desired = view.desired.borrow().clone();
+fn member_info(channels: &MemberChannels) -> Option<MemberInfo> {
+    let desired = channels.desired.borrow().clone();
     desired.items.swarm.as_ref()?;
     let peers = desired.items.peers.values();
-    let others = peers.filter(|peer| peer.node_id != view.node_id && peer.ready);
+    let others = peers.filter(|peer| peer.node_id != channels.node_id && peer.ready);
     let is_encrypted = tunnel::is_needed(&desired.items);
     let published = &desired.items.published;
     let ipv4 = |address| match address {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
     };
-    let advertised = desired.underlay_of(&view.node_id)?.parse().ok()?;
+    let advertised = desired.underlay_of(&channels.node_id)?.parse().ok()?;
     Some(MemberInfo {
-        address: local_address(view.nat, advertised),
-        is_manager: view.manager().is_some(),
+        address: local_address(channels.nat, advertised),
+        is_manager: channels.manager().is_some(),
         peers: others
             .filter_map(|peer| ipv4(peer_addresses::peer_address(&desired.items, peer)?))
             .collect(),

@@ -14,7 +14,7 @@ use super::errors::{error, not_in_a_swarm};
 use super::reconnect::update_cached_address;
 use super::{Daemon, MemberGuard, restart};
 use crate::member::StartParams;
-use crate::state::View;
+use crate::state::MemberChannels;
 
 impl Daemon {
     /// Containers and forwarding keep running meanwhile. On error, the stored membership is resumed.
@@ -24,7 +24,7 @@ impl Daemon {
         mut slot: MemberGuard,
     ) -> Result<String, ApiError> {
         if let Some(member) = slot.as_ref()
-            && let Some(address) = find_manager_with_leader(member.view()).await
+            && let Some(address) = find_manager_with_leader(member.channels()).await
         {
             return Err(error(
                 409,
@@ -42,7 +42,7 @@ impl Daemon {
             advertise: request.advertise_addr,
             data_path: request.data_path_addr,
         };
-        let (_, own) = self.own_addresses(member.view(), lock.as_ref(), &options, None)?;
+        let (_, own) = self.own_addresses(member.channels(), lock.as_ref(), &options, None)?;
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
         self.suspend(member).await;
         match self.restart_as_sole_manager(own, lock.clone()).await {
@@ -64,7 +64,7 @@ impl Daemon {
         lock: Option<UnlockKey>,
     ) -> Result<StartParams, ApiError> {
         self.store_nat(&own)?;
-        let state_dir = &self.common.state_dir;
+        let state_dir = &self.context.state_dir;
         let failed = |failure: skep_manager::RunError| error(500, chain(&failure));
         let after = in_place(|| state_dir::restore_retained(state_dir)).map_err(failed)?;
         let stored = in_place(|| state_dir::load(state_dir, lock.as_ref())).map_err(failed)?;
@@ -79,7 +79,7 @@ impl Daemon {
             listen,
             advertise,
             after,
-            self.common.newest_level,
+            self.context.newest_level,
         )
         .await
         .map_err(failed)?;
@@ -97,10 +97,10 @@ impl Daemon {
 }
 
 /// The address of another manager whose swarm works, as far as this node can tell.
-async fn find_manager_with_leader(view: &View) -> Option<String> {
-    match view.manager() {
+async fn find_manager_with_leader(channels: &MemberChannels) -> Option<String> {
+    match channels.manager() {
         Some(manager) => manager.find_led_peer().await,
         // This worker was a manager before the swarm continued without it.
-        None => view.session_status.borrow().manager.clone(),
+        None => channels.session_status.borrow().manager.clone(),
     }
 }

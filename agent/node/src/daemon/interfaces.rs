@@ -15,16 +15,16 @@ use crate::core::nic::{AddressChange, detect_change, update_nics};
 use crate::io::assignment_cache::AssignmentCache;
 use crate::io::interface_record::InterfaceFile;
 use crate::io::nat;
-use crate::state::Common;
+use crate::state::AgentContext;
 
 /// Updates the stored addresses to those that the node has now. An address without a known successor is left
 /// unchanged.
-pub async fn update_addresses(common: &Common, facts: &mut MemberInfo, desired: &mut DesiredState) {
-    let snapshot = match common.driver.links().snapshot().await {
+pub async fn update_addresses(context: &AgentContext, facts: &mut MemberInfo, desired: &mut DesiredState) {
+    let snapshot = match context.driver.links().snapshot().await {
         Ok(snapshot) => snapshot,
         Err(error) => return tracing::warn!(error = %chain(&error), "look for this node's address"),
     };
-    let interfaces = InterfaceFile::new(&common.state_dir).load();
+    let interfaces = InterfaceFile::new(&context.state_dir).load();
     let next = |address: IpAddr| match detect_change(address, &interfaces, &snapshot) {
         AddressChange::Replaced(next) => Some(next),
         AddressChange::Unchanged(_) | AddressChange::Gone => None,
@@ -35,7 +35,7 @@ pub async fn update_addresses(common: &Common, facts: &mut MemberInfo, desired: 
         .and_then(|text| text.parse().ok());
     if let Some(address) = data_path.and_then(next) {
         desired.set_own_address(address.to_string());
-        let stored = AssignmentCache::new(&common.state_dir).store(desired);
+        let stored = AssignmentCache::new(&context.state_dir).store(desired);
         errors.extend(stored.err().map(|error| chain(&error)));
     }
     let advertised: Option<SocketAddr> = facts.advertise.parse().ok();
@@ -47,20 +47,20 @@ pub async fn update_addresses(common: &Common, facts: &mut MemberInfo, desired: 
             facts.listen.set_ip(address);
         }
         facts.advertise = SocketAddr::new(address, before.port()).to_string();
-        let stored = in_place(|| state_dir::store_member_info(&common.state_dir, facts));
+        let stored = in_place(|| state_dir::store_member_info(&context.state_dir, facts));
         errors.extend(stored.err().map(|error| chain(&error)));
     }
-    let mut nat = nat::load(&common.state_dir);
+    let mut nat = nat::load(&context.state_dir);
     if let Some(nat) = &mut nat
         && let Some(address) = next(nat.local)
     {
         if facts.listen.ip() == nat.local {
             facts.listen.set_ip(address);
-            let stored = in_place(|| state_dir::store_member_info(&common.state_dir, facts));
+            let stored = in_place(|| state_dir::store_member_info(&context.state_dir, facts));
             errors.extend(stored.err().map(|error| chain(&error)));
         }
         nat.local = address;
-        let stored = in_place(|| nat::store(&common.state_dir, Some(*nat)));
+        let stored = in_place(|| nat::store(&context.state_dir, Some(*nat)));
         errors.extend(stored.err().map(|error| chain(&error)));
     }
     for error in errors {
@@ -74,7 +74,7 @@ pub async fn update_addresses(common: &Common, facts: &mut MemberInfo, desired: 
         .map(|now: SocketAddr| now.ip().to_string());
     let data_path = desired.underlay_of(&desired.node_id).unwrap_or_default();
     let own = addresses(&advertised.unwrap_or_default(), data_path, nat);
-    record_interfaces(common, &own, &BTreeSet::new(), &snapshot);
+    record_interfaces(context, &own, &BTreeSet::new(), &snapshot);
 }
 
 /// The addresses by which others reach this node.
@@ -88,12 +88,12 @@ pub fn addresses(address: &str, data_path: &str, nat: Option<Nat>) -> BTreeSet<I
 
 /// Records which interfaces have this node's addresses. Returns `true` if an address was replaced by another.
 pub fn record_interfaces(
-    common: &Common,
+    context: &AgentContext,
     own: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,
     snapshot: &Snapshot,
 ) -> bool {
-    let file = InterfaceFile::new(&common.state_dir);
+    let file = InterfaceFile::new(&context.state_dir);
     let known = file.load();
     let (interfaces, has_moved) = update_nics(own, settled, &known, snapshot);
     if interfaces != known

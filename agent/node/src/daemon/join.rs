@@ -23,7 +23,7 @@ use super::errors::{already_in_a_swarm, error, join_timeout};
 use super::{Daemon, MemberGuard, State};
 use crate::io::{local_networks, nat};
 use crate::member::StartParams;
-use crate::state::Common;
+use crate::state::AgentContext;
 
 /// After this time, Docker responds and continues in the background (moby daemon/cluster:
 /// swarmConnectTimeout).
@@ -50,7 +50,7 @@ impl Addresses {
 impl Daemon {
     /// Detects and stores whether the node is behind NAT with these addresses.
     pub(super) fn store_nat(&self, own: &OwnAddresses) -> Result<(), ApiError> {
-        if !self.common.has_data_plane {
+        if !self.context.has_data_plane {
             return Ok(());
         }
         let detected = nat::detect(own).map_err(|failure| {
@@ -73,7 +73,7 @@ impl Daemon {
             }
             tracing::info!(public = %nat.public, local = %nat.local, "no interface has the advertised address: assuming one-to-one NAT");
         }
-        in_place(|| nat::store(&self.common.state_dir, detected))
+        in_place(|| nat::store(&self.context.state_dir, detected))
             .map_err(|failure| error(500, format!("store the node's local address: {failure}")))
     }
 
@@ -91,7 +91,7 @@ impl Daemon {
             &interfaces,
         )?;
         self.store_nat(&addresses.to_own_addresses())?;
-        let description = describe(&self.common).await;
+        let description = describe(&self.context).await;
         let params = InitParams {
             spec: request.spec,
             default_address_pools: request.default_addr_pool,
@@ -101,11 +101,11 @@ impl Daemon {
             data_path_address: addresses.data_path.clone(),
             description: description.clone(),
             availability: request.availability,
-            newest_level: self.common.newest_level,
-            clock: self.common.clock.clone(),
+            newest_level: self.context.newest_level,
+            clock: self.context.clock.clone(),
         };
         let advertise = addresses.advertise.to_string();
-        let made = skep_manager::init(&self.common.state_dir, addresses.listen, &advertise, params).await;
+        let made = skep_manager::init(&self.context.state_dir, addresses.listen, &advertise, params).await;
         let (running, identity) = made.map_err(|e| error(500, chain(&e)))?;
         let node_id = identity.node_id.clone();
         let start = StartParams {
@@ -151,14 +151,14 @@ impl Daemon {
         if slot.is_some() {
             return Err(already_in_a_swarm());
         }
-        if self.common.has_data_plane {
+        if self.context.has_data_plane {
             check_firewall_support().await?;
         }
         // Local networks of a swarm that was not left cleanly would conflict with network names in the new
         // one.
-        let has_local_networks = !self.common.driver.local_networks().borrow().is_empty();
+        let has_local_networks = !self.context.driver.local_networks().borrow().is_empty();
         if has_local_networks
-            && let Err(failure) = remove_local_networks(&self.common.engine, &self.common.driver).await
+            && let Err(failure) = remove_local_networks(&self.context.engine, &self.context.driver).await
         {
             tracing::warn!(error = %chain(&failure), "remove local networks of an earlier swarm");
         }
@@ -191,16 +191,16 @@ async fn join(
     addresses: Addresses,
     slot: MemberGuard,
 ) -> Result<(), ApiError> {
-    let common = &daemon.common;
-    let description = describe(common).await;
+    let context = &daemon.context;
+    let description = describe(context).await;
     let address = addresses.advertise.ip().to_string();
     let params = JoinParams {
         address: address.clone(),
         data_path_address: addresses.data_path.clone(),
         description: description.clone(),
         availability: request.availability,
-        newest_level: common.newest_level,
-        clock: common.clock.clone(),
+        newest_level: context.newest_level,
+        clock: context.clock.clone(),
     };
     let advertise = addresses.advertise.to_string();
     let remotes: Vec<String> = request
@@ -209,7 +209,7 @@ async fn join(
         .map(|r| with_default_port(r))
         .collect();
     let joined = skep_manager::join(
-        &common.state_dir,
+        &context.state_dir,
         addresses.listen,
         &advertise,
         &remotes,
@@ -329,13 +329,13 @@ async fn joining_addresses(request: &JoinRequest) -> Result<Addresses, ApiError>
 
 /// Describes this node with the Engine's info. If the Engine is down, uses only the host's data, and the
 /// session sends the rest later.
-pub(super) async fn describe(common: &Common) -> NodeDescription {
+pub(super) async fn describe(context: &AgentContext) -> NodeDescription {
     // The first subnets are chosen before there is a session.
     let local_networks = local_networks::read().await.unwrap_or_else(|failure| {
         tracing::warn!(error = %chain(&failure), "read the networks of this node");
         Vec::new()
     });
-    let described = match common.engine.info().await {
+    let described = match context.engine.info().await {
         Ok(info) => info.description,
         Err(failure) => {
             tracing::warn!(error = %chain(&failure), "describe this node without the Engine");

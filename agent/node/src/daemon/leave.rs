@@ -18,7 +18,7 @@ use super::degraded::mark_leave;
 use super::errors::{error, not_in_a_swarm};
 use super::leave_notification::notify_managers;
 use super::{Daemon, State};
-use crate::state::View;
+use crate::state::MemberChannels;
 
 /// Upper bound for other nodes to take over this node's floating IPs.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,15 +42,15 @@ impl Daemon {
                 Err(not_in_a_swarm())
             };
         };
-        if !force && let Some(text) = manager_leave_warning(member.view()) {
+        if !force && let Some(text) = manager_leave_warning(member.channels()) {
             *slot = Some(member);
             return Err(error(503, text));
         }
-        if let Err(failure) = mark_leave(&self.common.state_dir) {
+        if let Err(failure) = mark_leave(&self.context.state_dir) {
             *slot = Some(member);
             return Err(failure);
         }
-        let view = member.view().clone();
+        let channels = member.channels().clone();
         self.hand_over(HANDOVER_TIMEOUT).await;
         self.state.send_replace(State::Inactive);
         let ending = async {
@@ -58,13 +58,13 @@ impl Daemon {
             let quiesced = member.quiesce().await;
             (
                 quiesced,
-                remove_containers(&self.common.engine, label::TASK_ID).await,
+                remove_containers(&self.context.engine, label::TASK_ID).await,
             )
         };
         let progress = |text| drop(self.state.send_replace(State::Leaving(text)));
-        let ((quiesced, removed), notified) = tokio::join!(ending, notify_managers(&view, progress));
+        let ((quiesced, removed), notified) = tokio::join!(ending, notify_managers(&channels, progress));
         self.state.send_replace(State::Inactive);
-        drop(view);
+        drop(channels);
         let mut errors = self.clear_task_files();
         errors.extend(quiesced.stop(true).await);
         let left = self.finish_leave(errors, removed);
@@ -80,24 +80,31 @@ impl Daemon {
 
     /// Leaves without notifying the managers. A locked or partly removed node cannot notify them.
     async fn leave_without_notifying(&self) -> Result<(), ApiError> {
-        mark_leave(&self.common.state_dir)?;
+        mark_leave(&self.context.state_dir)?;
         self.state.send_replace(State::Inactive);
-        let removed = remove_containers(&self.common.engine, label::TASK_ID).await;
+        let removed = remove_containers(&self.context.engine, label::TASK_ID).await;
         let mut errors = self.clear_task_files();
-        errors.extend(self.common.leftover().remove().await.iter().map(|e| chain(e)));
+        errors.extend(
+            self.context
+                .network_cleanup()
+                .remove()
+                .await
+                .iter()
+                .map(|e| chain(e)),
+        );
         self.finish_leave(errors, removed)
     }
 
     /// Returns the errors as texts.
     fn clear_task_files(&self) -> Vec<String> {
-        let errors = in_place(|| self.common.files.clear());
+        let errors = in_place(|| self.context.files.clear());
         errors.iter().map(|e| chain(e)).collect()
     }
 
     /// Deletes the stored state, as the last step. If containers of the swarm may still run here, the leave
     /// is incomplete. The node then reports that, even after a restart, until the leave is repeated.
     fn finish_leave(&self, mut errors: Vec<String>, removed: Result<(), String>) -> Result<(), ApiError> {
-        errors.extend(in_place(|| wipe(&self.common.state_dir, removed.is_ok())));
+        errors.extend(in_place(|| wipe(&self.context.state_dir, removed.is_ok())));
         for failure in errors {
             tracing::warn!(error = failure, "leave");
         }
@@ -113,8 +120,8 @@ impl Daemon {
 }
 
 /// Returns the warning for a manager that leaves without `--force` (moby daemon/cluster/swarm.go).
-fn manager_leave_warning(view: &View) -> Option<String> {
-    let manager = view.manager()?;
+fn manager_leave_warning(channels: &MemberChannels) -> Option<String> {
+    let manager = channels.manager()?;
     let mut text =
         String::from("You are attempting to leave the swarm on a node that is participating as a manager. ");
     if manager.leader().borrow().is_some() {

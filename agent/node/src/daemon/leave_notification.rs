@@ -12,7 +12,7 @@ use skep_manager::ClientError;
 use skep_model::Code;
 use tokio::time::{Instant, sleep};
 
-use crate::state::View;
+use crate::state::MemberChannels;
 
 /// Timeout for the notification if the quorum does not depend on it.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,14 +25,17 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The other managers still count this manager. The text says what to run there.
-pub(super) async fn notify_managers(view: &View, progress: impl Fn(String)) -> Result<(), String> {
-    let leave = |timeout| view.client.leave_within(timeout);
-    if is_one_of_several_managers(view) {
+pub(super) async fn notify_managers(
+    channels: &MemberChannels,
+    progress: impl Fn(String),
+) -> Result<(), String> {
+    let leave = |timeout| channels.client.leave_within(timeout);
+    if is_one_of_several_managers(channels) {
         let result = retry_leave(leave, progress).await;
-        return result.map_err(|failure| recovery_hint(&view.node_id, &failure));
+        return result.map_err(|failure| recovery_hint(&channels.node_id, &failure));
     }
     // A sole manager has nobody to notify, and a stopped manager would not respond to its own request.
-    let manager = view.manager();
+    let manager = channels.manager();
     if manager.is_none_or(|manager| manager.leader().borrow().is_some())
         && let Err(failure) = leave(NOTIFY_TIMEOUT).await
     {
@@ -41,12 +44,12 @@ pub(super) async fn notify_managers(view: &View, progress: impl Fn(String)) -> R
     Ok(())
 }
 
-fn is_one_of_several_managers(view: &View) -> bool {
-    if let Some(manager) = view.manager() {
+fn is_one_of_several_managers(channels: &MemberChannels) -> bool {
+    if let Some(manager) = channels.manager() {
         return manager.has_peers();
     }
     // No manager runs here: it fails to start, or the node was just promoted.
-    let assigned_raft_id = view
+    let assigned_raft_id = channels
         .desired
         .borrow()
         .items
@@ -54,8 +57,8 @@ fn is_one_of_several_managers(view: &View) -> bool {
         .as_ref()
         .map(|swarm| swarm.raft_id);
     let is_manager =
-        view.role_status.borrow().is_starting || assigned_raft_id.is_some_and(|raft_id| raft_id != 0);
-    is_manager && view.managers.borrow().addresses.len() > 1
+        channels.role_status.borrow().is_starting || assigned_raft_id.is_some_and(|raft_id| raft_id != 0);
+    is_manager && channels.managers.borrow().addresses.len() > 1
 }
 
 /// Retries until a leader has removed this manager. Also retries after a refusal, because a manager that the

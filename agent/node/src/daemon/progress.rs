@@ -8,20 +8,20 @@ use serde_json::{Value, json};
 use skep_host::error_format::chain;
 use skep_model::NodeState;
 
-use crate::state::View;
+use crate::state::MemberChannels;
 
 /// Every member responds with its `node_id`. The leader adds `index`, a Raft index that includes all changes
 /// committed before the request. It also adds `applied`, which maps the id of each ready node to the index
 /// that the node's network has applied.
-pub async fn report(view: &View) -> Value {
-    let leader = view
+pub async fn report(channels: &MemberChannels) -> Value {
+    let leader = channels
         .manager()
         .filter(|manager| !manager.applied_indexes().is_empty());
     let Some(leader) = leader else {
-        return json!({"node_id": view.node_id});
+        return json!({"node_id": channels.node_id});
     };
     if let Err(error) = leader.barrier().await {
-        return json!({"node_id": view.node_id, "error": chain(&error)});
+        return json!({"node_id": channels.node_id, "error": chain(&error)});
     }
     let state = leader.state().borrow().clone();
     let tables = leader.applied_indexes();
@@ -32,5 +32,5 @@ pub async fn report(view: &View) -> Value {
     let applied: BTreeMap<&str, u64> = ready
         .map(|node| (node.id.as_str(), tables.get(&node.id).copied().unwrap_or(0)))
         .collect();
-    json!({"node_id": view.node_id, "index": state.index, "applied": applied})
+    json!({"node_id": channels.node_id, "index": state.index, "applied": applied})
 }

@@ -22,7 +22,7 @@ use super::{Daemon, MemberGuard, State, restart};
 use crate::io::assignment_cache::AssignmentCache;
 use crate::io::interface_record::InterfaceFile;
 use crate::io::nat;
-use crate::state::View;
+use crate::state::{MemberChannels, add_manager};
 
 /// How long the manager may take to respond. It may be this node's own manager, which is starting at its new
 /// address.
@@ -44,22 +44,26 @@ impl Daemon {
         let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
         let lock = restart::unlock_key_of(member)?;
         let towards = system::address_towards(manager).map_err(|failure| error(503, chain(&failure)))?;
-        let (before, next) =
-            self.own_addresses(member.view(), lock.as_ref(), &request.addresses, Some(towards))?;
+        let (before, next) = self.own_addresses(
+            member.channels(),
+            lock.as_ref(),
+            &request.addresses,
+            Some(towards),
+        )?;
         // Behind NAT, the local address may have changed although the advertised addresses have not.
-        let nat_changed = self.common.has_data_plane
-            && nat::detect(&next).map_err(|failure| error(400, chain(&failure)))? != member.view().nat;
+        let nat_changed = self.context.has_data_plane
+            && nat::detect(&next).map_err(|failure| error(400, chain(&failure)))? != member.channels().nat;
         if next != before || nat_changed {
             self.move_to(next, lock, &mut slot).await?;
         }
         drop(slot);
-        wait_for_handshake(&self.member_view()?, manager.to_string()).await
+        wait_for_handshake(&self.member_channels()?, manager.to_string()).await
     }
 
     /// The addresses that this node has stored, and the addresses that it should have.
     pub(super) fn own_addresses(
         &self,
-        view: &View,
+        channels: &MemberChannels,
         lock: Option<&UnlockKey>,
         options: &AddressOptions,
         preferred: Option<IpAddr>,
@@ -72,16 +76,16 @@ impl Daemon {
         let before = OwnAddresses {
             listen: facts.listen,
             advertise,
-            data_path: view.data_path_address.parse().unwrap_or(advertise.ip()),
+            data_path: channels.data_path_address.parse().unwrap_or(advertise.ip()),
         };
-        let interface_records = InterfaceFile::new(&self.common.state_dir).load();
+        let interface_records = InterfaceFile::new(&self.context.state_dir).load();
         let had_interface = interface_records.contains_key(&advertise.ip());
-        let next = before.resolve(options, had_interface, view.nat, preferred, &interfaces()?);
+        let next = before.resolve(options, had_interface, channels.nat, preferred, &interfaces()?);
         Ok((before, next.map_err(|failure| error(400, failure.to_string()))?))
     }
 
     fn facts(&self, lock: Option<&UnlockKey>) -> Result<MemberInfo, ApiError> {
-        let stored = in_place(|| state_dir::load(&self.common.state_dir, lock));
+        let stored = in_place(|| state_dir::load(&self.context.state_dir, lock));
         let stored = stored.map_err(|failure| error(500, chain(&failure)))?;
         Ok(stored.ok_or_else(not_in_a_swarm)?.0)
     }
@@ -94,7 +98,7 @@ impl Daemon {
         slot: &mut MemberGuard,
     ) -> Result<(), ApiError> {
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
-        let node_id = member.view().node_id.clone();
+        let node_id = member.channels().node_id.clone();
         self.suspend(member).await;
         let stored = self.store_addresses(&node_id, next, lock.as_ref());
         restart::resume_membership(self, lock, slot).await;
@@ -107,7 +111,7 @@ impl Daemon {
         next: OwnAddresses,
         lock: Option<&UnlockKey>,
     ) -> Result<(), ApiError> {
-        let state_dir = &self.common.state_dir;
+        let state_dir = &self.context.state_dir;
         let facts = MemberInfo {
             listen: next.listen,
             advertise: next.advertise.to_string(),
@@ -137,11 +141,11 @@ pub(super) fn update_cached_address(
 
 /// Waits for a handshake with the manager. The node keeps the address even if nothing responds there yet,
 /// because the manager may be about to be restored.
-async fn wait_for_handshake(view: &View, address: String) -> Result<String, ApiError> {
+async fn wait_for_handshake(channels: &MemberChannels, address: String) -> Result<String, ApiError> {
     let end = Instant::now() + CONNECT_TIMEOUT;
     loop {
-        let handshake = ping_manager(&view.credentials, &address).await;
-        view.add_manager(&address);
+        let handshake = ping_manager(&channels.credentials, &address).await;
+        add_manager(&channels.managers, channels.manager().as_deref(), &address);
         match handshake {
             Ok(()) => return Ok(address),
             Err(PingError::Unreachable { .. }) if Instant::now() < end => sleep(RETRY_DELAY).await,

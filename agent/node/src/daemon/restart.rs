@@ -29,11 +29,11 @@ pub(super) async fn resume_membership(daemon: &Daemon, unlock: Option<UnlockKey>
     let Err(error) = try_resume_membership(daemon, unlock, slot).await else {
         return;
     };
-    match (error, Identity::stored_node_id(&daemon.common.state_dir)) {
+    match (error, Identity::stored_node_id(&daemon.context.state_dir)) {
         (RunError::Locked, Ok(Some(node_id))) => {
             tracing::info!(node = %node_id, "this manager is locked");
             let reason = "this manager is locked; run `docker swarm unlock`";
-            daemon.common.driver.set_startup_error(Some(reason.to_string()));
+            daemon.context.driver.set_startup_error(Some(reason.to_string()));
             daemon.state.send_replace(State::Locked(node_id));
         }
         (error, _) => degraded::start_degraded(daemon, &error, slot),
@@ -55,14 +55,14 @@ pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
         Err(failure) => return Err(failed(chain(&failure))),
     }
     drop(slot);
-    let Some(view) = daemon.view() else {
+    let Some(channels) = daemon.channels() else {
         return Ok(());
     };
-    let tried = view.wait_for(&view.role_status, |duty| {
-        !duty.is_starting || !duty.error.is_empty()
+    let tried = channels.wait_for(&channels.role_status, |role| {
+        !role.is_starting || !role.error.is_empty()
     });
     match tokio::time::timeout(MANAGER_START_TIMEOUT, tried).await {
-        Ok(Some(duty)) if duty.is_starting => Err(failed(duty.error)),
+        Ok(Some(role)) if role.is_starting => Err(failed(role.error)),
         // The manager continues to start in the background.
         _ => Ok(()),
     }
@@ -73,13 +73,13 @@ async fn try_resume_membership(
     unlock: Option<UnlockKey>,
     slot: &mut Option<Member>,
 ) -> Result<(), RunError> {
-    let state_dir = &daemon.common.state_dir;
+    let state_dir = &daemon.context.state_dir;
     let Some((mut facts, identity)) = in_place(|| state_dir::load(state_dir, unlock.as_ref()))? else {
         daemon.state.send_replace(State::Inactive);
         return Ok(());
     };
     let mut desired = AssignmentCache::new(state_dir).load(&identity.node_id);
-    interfaces::update_addresses(&daemon.common, &mut facts, &mut desired).await;
+    interfaces::update_addresses(&daemon.context, &mut facts, &mut desired).await;
     tracing::info!(node = %identity.node_id, index = desired.index, items = desired.items.len(), "resume");
     let start = start_params(facts, identity, None, unlock, desired);
     daemon.start_member(start, slot);
@@ -129,8 +129,8 @@ pub(super) fn start_params(
 
 /// Returns the unlock key that protects a manager's stored keys.
 pub(super) fn unlock_key_of(member: &Member) -> Result<Option<UnlockKey>, ApiError> {
-    let Some(manager) = member.view().manager() else {
-        let is_starting = member.view().role_status.borrow().is_starting;
+    let Some(manager) = member.channels().manager() else {
+        let is_starting = member.channels().role_status.borrow().is_starting;
         return Ok(member.initial_unlock_key().filter(|_| is_starting));
     };
     let state = manager.state().borrow().clone();

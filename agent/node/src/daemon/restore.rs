@@ -36,11 +36,11 @@ impl Daemon {
         if slot.is_some() || matches!(&*self.state.borrow(), State::Locked(_)) {
             return Err(already_member_error());
         }
-        let backup = open_backup(file, &request.key, self.common.newest_level).await?;
+        let backup = open_backup(file, &request.key, self.context.newest_level).await?;
         let (listen, host) = self.describe_host(&request.addresses).await?;
         let slot = self.prepare_for_new_swarm(slot).await?;
-        let state_dir = &self.common.state_dir;
-        let clock = self.common.clock.clone();
+        let state_dir = &self.context.state_dir;
+        let clock = self.context.clock.clone();
         let restored = skep_manager::restore(state_dir, backup, listen, &host, clock).await;
         let (running, lock) = restored.map_err(|failure| match failure {
             RunError::AlreadyMember => already_member_error(),
@@ -88,8 +88,8 @@ impl Daemon {
             address: found.advertise.ip().to_string(),
             data_path_address: own.data_path.to_string(),
             manager_address: found.advertise.to_string(),
-            description: describe(&self.common).await,
-            newest_level: self.common.newest_level,
+            description: describe(&self.context).await,
+            newest_level: self.context.newest_level,
         };
         Ok((found.listen, host))
     }

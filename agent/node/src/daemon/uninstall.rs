@@ -23,7 +23,7 @@ use skep_network::{NetworkCleanup, remove_driver_socket, serve_driver};
 use super::leave::{remove_containers, wipe};
 use super::restart::start_params;
 use crate::io::assignment_cache::AssignmentCache;
-use crate::state::View;
+use crate::state::MemberChannels;
 
 /// Directory of the saved program, which `packaging/scripts/postrm` runs. systemd creates `/var/lib/skep` on
 /// each host.
@@ -147,8 +147,8 @@ async fn send_leave(state_dir: &Path, facts: MemberInfo, identity: Identity) -> 
     if managers.addresses.is_empty() {
         return Ok(());
     }
-    let view = View::new(identity, managers, Clock::default());
-    let response = tokio::time::timeout(NOTIFY_TIMEOUT, view.client.leave()).await;
+    let channels = MemberChannels::new(identity, managers, Clock::default());
+    let response = tokio::time::timeout(NOTIFY_TIMEOUT, channels.client.leave()).await;
     let response = response.map_err(|_| "they do not answer".to_string())?;
     response.map_err(|failure| chain(&failure))
 }

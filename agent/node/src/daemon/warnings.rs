@@ -11,29 +11,29 @@ use skep_orchestrator::clock_skew;
 use skep_orchestrator::network::encryption;
 
 use crate::core::local_networks::overlaps;
-use crate::state::View;
+use crate::state::MemberChannels;
 
-pub fn findings(view: &View) -> Vec<Finding> {
-    let network = view.network();
+pub fn findings(channels: &MemberChannels) -> Vec<Finding> {
+    let network = channels.network();
     let report = network
         .map(|network| network.connectivity().borrow().clone())
         .unwrap_or_default();
-    let items = view.desired.borrow().items.clone();
+    let items = channels.desired.borrow().items.clone();
     let mut findings = report.findings.clone();
     if let Some(swarm) = &items.swarm {
         let own = swarm.self_index;
-        let self_reporting = self_reporting_nodes(view);
+        let self_reporting = self_reporting_nodes(channels);
         let is_self_reported = |node: Option<u32>| node.is_some_and(|node| self_reporting.contains(&node));
         let outward = report
             .outbound
             .iter()
             .filter(|fault| !is_self_reported(fault.receiver(own)));
         findings.extend(FaultFormatter { items: &items, own }.findings(&outward.cloned().collect()));
-        if view.has_data_plane && has_unencrypted_network(view, &items) {
+        if channels.has_data_plane && has_unencrypted_network(channels, &items) {
             findings.extend(FaultFormatter { items: &items, own }.unencrypted_warning());
         }
     }
-    findings.extend(overlaps(&items, &view.condition.borrow().local_networks));
+    findings.extend(overlaps(&items, &channels.condition.borrow().local_networks));
     let clock = items
         .swarm
         .as_ref()
@@ -51,8 +51,8 @@ pub fn findings(view: &View) -> Vec<Finding> {
 
 /// A manager checks all overlay networks. A worker knows only the routing mesh and the networks of its
 /// containers.
-fn has_unencrypted_network(view: &View, items: &Assignments) -> bool {
-    if let Some(manager) = view.manager() {
+fn has_unencrypted_network(channels: &MemberChannels, items: &Assignments) -> bool {
+    if let Some(manager) = channels.manager() {
         let state = manager.state().borrow().clone();
         let mut networks = state.networks.values();
         return networks
@@ -68,8 +68,8 @@ fn has_unencrypted_network(view: &View, items: &Assignments) -> bool {
 
 /// Indexes of the nodes that report their own problems to the managers. Empty on a worker, which does not see
 /// those reports.
-fn self_reporting_nodes(view: &View) -> BTreeSet<u32> {
-    let Some(manager) = view.manager() else {
+fn self_reporting_nodes(channels: &MemberChannels) -> BTreeSet<u32> {
+    let Some(manager) = channels.manager() else {
         return BTreeSet::new();
     };
     let state = manager.state().borrow().clone();

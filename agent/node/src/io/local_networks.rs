@@ -15,7 +15,7 @@ use skep_network::io::links::{LinkError, Links, netlink_error};
 use tokio::time::sleep;
 
 use crate::core::local_networks::local_networks;
-use crate::state::View;
+use crate::state::ConditionReporter;
 
 /// Changes come in bursts, most of them for containers.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ fn destination(route: &RouteMessage) -> Option<Ipv4Net> {
 }
 
 /// Keeps the networks in the node's condition up to date. Runs until it is dropped.
-pub async fn run(view: View) {
+pub async fn run(reporter: ConditionReporter) {
     let mut changes = match Links::watch() {
         Ok(changes) => changes,
         Err(error) => {
@@ -60,7 +60,7 @@ pub async fn run(view: View) {
     loop {
         match read().await {
             Ok(now) => {
-                view.update_condition(|condition| condition.local_networks = now);
+                reporter.update(|condition| condition.local_networks = now);
             }
             Err(error) => tracing::warn!(error = %chain(&error), "read the networks of this node"),
         }

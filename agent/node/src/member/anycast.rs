@@ -3,9 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
+use skep_model::desired::DesiredState;
+use skep_network::Network;
 use skep_network::floating_ip::io::anycast::AnycastRoutes;
 use skep_network::io::links::LinkError;
 use tokio::sync::watch;
@@ -13,24 +16,45 @@ use tokio::time::sleep;
 
 use crate::core::anycast::reason_to_withdraw;
 use crate::core::condition::Component;
-use crate::state::View;
+use crate::state::{ConditionReporter, MemberChannels};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Most hosts have no anycast address.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The channels that this task uses.
+pub struct Channels {
+    desired: watch::Receiver<DesiredState>,
+    network: watch::Receiver<Option<Arc<Network>>>,
+    applied: watch::Receiver<u64>,
+    reporter: ConditionReporter,
+}
+
+impl Channels {
+    pub fn new(all: &MemberChannels) -> Channels {
+        Channels {
+            desired: all.desired.subscribe(),
+            network: all.network.subscribe(),
+            applied: all.applied.subscribe(),
+            reporter: all.reporter(),
+        }
+    }
+}
+
 /// Runs until it is dropped.
-pub async fn run(view: View, mut is_going_down: watch::Receiver<bool>) {
+pub async fn run(channels: Channels, mut is_going_down: watch::Receiver<bool>) {
     loop {
-        if let Err(error) = reconcile(&view, &mut is_going_down).await {
-            view.set_problem(Component::Anycast, Some(chain(&error)));
+        if let Err(error) = reconcile(&channels, &mut is_going_down).await {
+            channels
+                .reporter
+                .set_problem(Component::Anycast, Some(chain(&error)));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns only on an error.
-async fn reconcile(view: &View, is_going_down: &mut watch::Receiver<bool>) -> Result<(), LinkError> {
+async fn reconcile(channels: &Channels, is_going_down: &mut watch::Receiver<bool>) -> Result<(), LinkError> {
     let routes = AnycastRoutes::open()?;
     let mut advertised: Option<BTreeSet<Ipv4Addr>> = None;
     loop {
@@ -40,9 +64,9 @@ async fn reconcile(view: &View, is_going_down: &mut watch::Receiver<bool>) -> Re
         } else {
             POLL_INTERVAL
         };
-        let reason = reason(view, *is_going_down.borrow_and_update());
+        let reason = reason(channels, *is_going_down.borrow_and_update());
         // The routes of the previous agent stay until the network is up or has failed.
-        if reason.is_some() || *view.applied.borrow() != 0 {
+        if reason.is_some() || *channels.applied.borrow() != 0 {
             let desired = if reason.is_some() {
                 BTreeSet::new()
             } else {
@@ -56,7 +80,7 @@ async fn reconcile(view: &View, is_going_down: &mut watch::Receiver<bool>) -> Re
                 routes.sync(&desired).await?;
             }
             if advertised.replace(desired).is_none() {
-                view.set_problem(Component::Anycast, None);
+                channels.reporter.set_problem(Component::Anycast, None);
             }
         }
         tokio::select! {
@@ -66,14 +90,15 @@ async fn reconcile(view: &View, is_going_down: &mut watch::Receiver<bool>) -> Re
     }
 }
 
-fn reason(view: &View, is_going_down: bool) -> Option<&'static str> {
+fn reason(channels: &Channels, is_going_down: bool) -> Option<&'static str> {
     if is_going_down {
         return Some("the host is shutting down");
     }
-    let is_isolated = view.network().is_some_and(|network| {
+    let network = channels.network.borrow().clone();
+    let is_isolated = network.is_some_and(|network| {
         let has_probed = !network.alive().borrow().is_empty();
         has_probed && network.is_isolated()
     });
-    let items = view.desired.borrow().items.clone();
-    reason_to_withdraw(&items, &view.condition.borrow(), is_isolated)
+    let items = channels.desired.borrow().items.clone();
+    reason_to_withdraw(&items, &channels.reporter.subscribe().borrow(), is_isolated)
 }

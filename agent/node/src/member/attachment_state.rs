@@ -2,24 +2,31 @@
 //! resolve its names only while it runs.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
+use skep_manager::NodeClient;
+use skep_model::desired::DesiredState;
 use skep_model::{AttachmentAssignment, UpdateAttachment, v4};
-use skep_network::Driver;
 use skep_network::core::records::ConnectedEndpoint;
+use skep_network::{Driver, Network};
+use tokio::sync::watch;
 use tokio::time::sleep;
-
-use crate::state::View;
 
 /// A report is repeated at this interval until the node's assignments reflect it.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-pub async fn run(driver: Driver, view: View) {
-    if view.wait_for(&view.network, Option::is_some).await.is_none() {
+pub async fn run(
+    driver: Driver,
+    client: Arc<NodeClient>,
+    mut network: watch::Receiver<Option<Arc<Network>>>,
+    mut desired: watch::Receiver<DesiredState>,
+) {
+    if network.wait_for(Option::is_some).await.is_err() {
         return;
     }
-    let mut desired = view.desired.subscribe();
+    let node_id = desired.borrow().node_id.clone();
     let mut locals = driver.connected_endpoints();
     // A new container does not count as stopped before its first start. That saves two Raft entries for each
     // `docker run`.
@@ -37,7 +44,7 @@ pub async fn run(driver: Driver, view: View) {
             let is_on_overlay = !attachment.network.addresses.is_empty();
             let stopped = is_on_overlay && !is_running && started.contains(&attachment.id);
             if stopped != attachment.stopped {
-                report(&view, attachment, stopped).await;
+                report(&client, &node_id, attachment, stopped).await;
                 has_reported = true;
             }
         }
@@ -55,15 +62,15 @@ fn belongs_to(local: &ConnectedEndpoint, attachment: &AttachmentAssignment) -> b
     local.network_id == network.network_id && Some(local.address) == v4(&network.addresses)
 }
 
-async fn report(view: &View, attachment: &AttachmentAssignment, stopped: bool) {
+async fn report(client: &NodeClient, node_id: &str, attachment: &AttachmentAssignment, stopped: bool) {
     let request = UpdateAttachment {
         id: attachment.id.clone(),
-        node_id: view.node_id.clone(),
+        node_id: node_id.to_string(),
         stopped: Some(stopped),
         ..UpdateAttachment::default()
     };
     // Errors are normal here: `docker rm` removes the attachment at the same time.
-    if let Err(error) = view.client.update_attachment(request).await {
+    if let Err(error) = client.update_attachment(request).await {
         tracing::debug!(error = %chain(&error), attachment = attachment.id, stopped, "report a container's state");
     }
 }

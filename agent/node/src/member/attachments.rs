@@ -3,25 +3,28 @@
 //! requests the addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use skep_docker::engine::{Engine, EngineError};
 use skep_host::error_format::chain;
+use skep_manager::NodeClient;
+use skep_model::desired::DesiredState;
 use skep_model::{AttachmentAssignment, UpdateAttachment};
+use tokio::sync::watch;
 use tokio::time::Instant;
-
-use crate::state::View;
 
 /// Interval for comparing all attachments with all containers. A container's removal also triggers a sweep.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// A reservation that has no container after this time is released.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub async fn run(engine: Engine, view: View) {
+pub async fn run(engine: Engine, client: Arc<NodeClient>, desired: watch::Receiver<DesiredState>) {
     let mut empty_since = BTreeMap::new();
     loop {
-        if let Err(error) = sweep(&engine, &view, &mut empty_since).await {
+        let current = desired.borrow().clone();
+        if let Err(error) = sweep(&engine, &client, &current, &mut empty_since).await {
             tracing::debug!(error = %chain(&error), "look for containers of attachments");
         }
         wait(&engine).await;
@@ -48,10 +51,10 @@ async fn wait(engine: &Engine) {
 
 async fn sweep(
     engine: &Engine,
-    view: &View,
+    client: &NodeClient,
+    desired: &DesiredState,
     empty_since: &mut BTreeMap<String, Instant>,
 ) -> Result<(), EngineError> {
-    let desired = view.desired.borrow().clone();
     let attachments = &desired.items.attachments;
     empty_since.retain(|id, _| attachments.contains_key(id));
     if attachments.is_empty() || !desired.complete {
@@ -68,22 +71,22 @@ async fn sweep(
             !present.contains(&attachment.container_id)
         };
         if gone {
-            release(view, attachment).await;
+            release(client, &desired.node_id, attachment).await;
         }
     }
     Ok(())
 }
 
 /// Releases the attachment. The next sweep retries after a failure.
-async fn release(view: &View, attachment: &AttachmentAssignment) {
+async fn release(client: &NodeClient, node_id: &str, attachment: &AttachmentAssignment) {
     let request = UpdateAttachment {
         id: attachment.id.clone(),
-        node_id: view.node_id.clone(),
+        node_id: node_id.to_string(),
         container_id: None,
         remove: true,
         stopped: None,
     };
-    match view.client.update_attachment(request).await {
+    match client.update_attachment(request).await {
         Ok(_) => tracing::info!(attachment = %attachment.id, "the address of a removed container is free"),
         Err(error) => tracing::warn!(error = %chain(&error), "give an address back"),
     }

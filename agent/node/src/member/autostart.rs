@@ -7,26 +7,32 @@
 //! RestartSwarmContainers).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::backoff::Backoff;
 use skep_docker::core::autostart::should_start;
 use skep_docker::engine::{Engine, EngineError};
 use skep_host::error_format::chain;
-
-use crate::state::View;
+use skep_model::desired::DesiredState;
+use skep_network::Network;
+use tokio::sync::watch;
 
 /// The first check after the network is up finds nearly all containers. Later checks catch starts that failed
 /// on an overloaded node.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-pub async fn run(engine: Engine, view: View) {
-    if view.wait_for(&view.network, Option::is_some).await.is_none() {
+pub async fn run(
+    engine: Engine,
+    mut network: watch::Receiver<Option<Arc<Network>>>,
+    desired: watch::Receiver<DesiredState>,
+) {
+    if network.wait_for(Option::is_some).await.is_err() {
         return;
     }
     let mut backoff = Backoff::new(Duration::from_secs(1), POLL_INTERVAL);
     loop {
-        let items = view.desired.borrow().items.clone();
+        let items = desired.borrow().items.clone();
         let attached = items.attachments.values().map(|item| item.container_id.as_str());
         let delay = match start_due(&engine, &attached.collect()).await {
             Ok(()) => {

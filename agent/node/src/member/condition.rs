@@ -3,28 +3,35 @@
 //! because they do not depend on the membership code.
 
 use std::future::pending;
+use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, select_all};
-use skep_manager::ControlError;
-use skep_model::ProviderReport;
+use skep_manager::{ControlError, Manager};
 use skep_model::api::finding::Finding;
+use skep_model::{NodeDescription, ProviderReport};
+use skep_network::Network;
 use tokio::sync::watch;
 
 use crate::core::condition::Component;
-use crate::state::View;
+use crate::state::ConditionReporter;
 
 /// Runs until it is dropped.
-pub async fn run(view: View) {
+pub async fn run(
+    reporter: ConditionReporter,
+    description: watch::Receiver<Option<NodeDescription>>,
+    manager: watch::Receiver<Option<Arc<Manager>>>,
+    network: watch::Receiver<Option<Arc<Network>>>,
+) {
     loop {
         let mut changes = Changes::default();
         // The manager's notice has no channel, so it is reread whenever anything else changes.
-        changes.read(view.condition.subscribe());
-        changes.read(view.description.subscribe());
-        let manager = changes.read(view.manager.subscribe());
+        changes.read(reporter.subscribe());
+        changes.read(description.clone());
+        let manager = changes.read(manager.clone());
         let notice = manager.as_ref().and_then(|manager| manager.notice());
         let halted = manager.and_then(|manager| changes.read(manager.halted()));
-        let network = changes.read(view.network.subscribe());
-        view.update_condition(|condition| {
+        let network = changes.read(network.clone());
+        reporter.update(|condition| {
             condition.set_problems(Component::ManagerData, notice);
             condition.set_problems(
                 Component::Manager,

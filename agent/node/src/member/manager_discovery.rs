@@ -7,47 +7,76 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_host::core::address::DEFAULT_PORT;
 use skep_host::error_format::chain;
-use skep_manager::{PingError, ping_manager};
-use tokio::sync::oneshot;
+use skep_manager::{Credentials, Manager, PingError, ping_manager};
+use skep_model::Managers;
+use skep_model::desired::DesiredState;
+use skep_network::Network;
+use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
-use crate::state::View;
+use crate::state::{MemberChannels, SessionStatus, add_manager};
 
 const PROBE_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than a normal leader change, so that one causes no DNS queries.
 const DNS_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs for ever.
-pub async fn run(view: View) {
+/// The channels that this task uses.
+pub struct Channels {
+    node_id: String,
+    credentials: Credentials,
+    desired: watch::Receiver<DesiredState>,
+    manager: watch::Receiver<Option<Arc<Manager>>>,
+    network: watch::Receiver<Option<Arc<Network>>>,
+    session_status: watch::Receiver<SessionStatus>,
+    managers: watch::Sender<Managers>,
+}
+
+impl Channels {
+    pub fn new(all: &MemberChannels) -> Channels {
+        Channels {
+            node_id: all.node_id.clone(),
+            credentials: all.credentials.clone(),
+            desired: all.desired.subscribe(),
+            manager: all.manager.subscribe(),
+            network: all.network.subscribe(),
+            session_status: all.session_status.subscribe(),
+            managers: all.managers.clone(),
+        }
+    }
+}
+
+/// Runs until it is dropped.
+pub async fn run(channels: Channels) {
     let by_probes = async {
         loop {
-            wait_until_disconnected(&view, PROBE_SEARCH_INTERVAL).await;
-            share_known_addresses(&view);
-            try_hosts(&view, probe_sources(&view)).await;
+            wait_until_disconnected(&channels, PROBE_SEARCH_INTERVAL).await;
+            share_known_addresses(&channels);
+            try_hosts(&channels, probe_sources(&channels)).await;
         }
     };
     let by_names = async {
         loop {
-            wait_until_disconnected(&view, DNS_SEARCH_INTERVAL).await;
-            try_hosts(&view, resolve(manager_names(&view)).await).await;
+            wait_until_disconnected(&channels, DNS_SEARCH_INTERVAL).await;
+            try_hosts(&channels, resolve(manager_names(&channels)).await).await;
         }
     };
     tokio::join!(by_probes, by_names);
 }
 
 /// Returns once the node has had no session both before and after a delay.
-async fn wait_until_disconnected(view: &View, delay: Duration) {
-    let mut link = view.session_status.subscribe();
+async fn wait_until_disconnected(channels: &Channels, delay: Duration) {
+    let mut session = channels.session_status.clone();
     loop {
-        // The view keeps the channel open.
-        drop(link.wait_for(|link| link.manager.is_none()).await);
+        // `Member` keeps the channel open.
+        drop(session.wait_for(|session| session.manager.is_none()).await);
         sleep(delay).await;
-        if link.borrow().manager.is_none() {
+        if session.borrow().manager.is_none() {
             return;
         }
     }
@@ -55,25 +84,27 @@ async fn wait_until_disconnected(view: &View, delay: Duration) {
 
 /// Passes the session's manager addresses to this node's manager. They include earlier addresses, to which
 /// another manager may have returned.
-fn share_known_addresses(view: &View) {
-    let Some(manager) = view.manager() else { return };
-    for address in &view.managers.borrow().addresses {
+fn share_known_addresses(channels: &Channels) {
+    let Some(manager) = channels.manager.borrow().clone() else {
+        return;
+    };
+    for address in &channels.managers.borrow().addresses {
         manager.add_peer_hint(address);
     }
 }
 
 /// Source addresses of probes that differ from their senders' known addresses.
-fn probe_sources(view: &View) -> Vec<IpAddr> {
-    let network = view.network();
+fn probe_sources(channels: &Channels) -> Vec<IpAddr> {
+    let network = channels.network.borrow().clone();
     network
         .map(|network| network.unexpected_sources())
         .unwrap_or_default()
 }
 
-fn manager_names(view: &View) -> Vec<String> {
-    let items = view.desired.borrow().items.clone();
+fn manager_names(channels: &Channels) -> Vec<String> {
+    let items = channels.desired.borrow().items.clone();
     let managers = items.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
-    let others = managers.filter(|manager| manager.node_id != view.node_id);
+    let others = managers.filter(|manager| manager.node_id != channels.node_id);
     let names = others.filter_map(|manager| Some(items.peers.get(&manager.node_id)?.hostname.clone()));
     names.filter(|name| !name.is_empty()).collect()
 }
@@ -94,8 +125,8 @@ async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
 }
 
 /// Tries the default port, and the ports that the managers had.
-async fn try_hosts(view: &View, hosts: Vec<IpAddr>) {
-    let known = view.managers.borrow().addresses.clone();
+async fn try_hosts(channels: &Channels, hosts: Vec<IpAddr>) {
+    let known = channels.managers.borrow().addresses.clone();
     let known: BTreeSet<SocketAddr> = known.iter().filter_map(|text| text.parse().ok()).collect();
     let ports: BTreeSet<u16> = known.iter().map(SocketAddr::port).chain([DEFAULT_PORT]).collect();
     let mut candidates = BTreeSet::new();
@@ -104,17 +135,18 @@ async fn try_hosts(view: &View, hosts: Vec<IpAddr>) {
     }
     let mut tries = Vec::new();
     for candidate in candidates.difference(&known) {
-        tries.push(try_address(view, candidate.to_string()));
+        tries.push(try_address(channels, candidate.to_string()));
     }
     join_all(tries).await;
 }
 
-async fn try_address(view: &View, address: String) {
-    match ping_manager(&view.credentials, &address).await {
+async fn try_address(channels: &Channels, address: String) {
+    match ping_manager(&channels.credentials, &address).await {
         // The session shows a refusal in `skep status`.
         Ok(()) | Err(PingError::Refused { .. }) => {
             tracing::info!(address, "found a manager at a new address");
-            view.add_manager(&address);
+            let manager = channels.manager.borrow().clone();
+            add_manager(&channels.managers, manager.as_deref(), &address);
         }
         Err(error @ PingError::Unreachable { .. }) => {
             tracing::debug!(error = %chain(&error), "look for the managers")

@@ -6,26 +6,50 @@ use std::time::Duration;
 
 use skep_common::backoff::Backoff;
 use skep_common::publish::publish;
-use skep_host::core::nat::local_address;
+use skep_host::core::nat::{Nat, local_address};
 use skep_host::error_format::chain;
-use skep_model::desired::DesiredState;
+use skep_manager::Identity;
+use skep_model::desired::{DesiredState, Statuses};
 use skep_network::core::connectivity::messages::data_path_port;
 use skep_network::floating_ip::core::ended_tasks::ended_task_hashes;
-use skep_network::{DesiredNetworkState, NetworkConfig};
+use skep_network::{DesiredNetworkState, Network, NetworkConfig};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::core::condition::Component;
-use crate::state::{Common, View};
+use crate::state::{AgentContext, ConditionReporter, MemberChannels};
+
+/// The channels that [`run`] uses.
+pub struct Channels {
+    nat: Option<Nat>,
+    identity: watch::Receiver<Identity>,
+    desired: watch::Receiver<DesiredState>,
+    statuses: watch::Receiver<Statuses>,
+    network: watch::Sender<Option<Arc<Network>>>,
+    reporter: ConditionReporter,
+}
+
+impl Channels {
+    pub fn new(all: &MemberChannels) -> Channels {
+        Channels {
+            nat: all.nat,
+            identity: all.identity.subscribe(),
+            desired: all.desired.subscribe(),
+            statuses: all.statuses.subscribe(),
+            network: all.network.clone(),
+            reporter: all.reporter(),
+        }
+    }
+}
 
 /// Runs until it is dropped. `is_new`: the node has just joined.
-pub async fn run(common: Common, view: View, is_new: bool) {
+pub async fn run(context: AgentContext, channels: Channels, is_new: bool) {
     let feed = watch::Sender::new(DesiredNetworkState::default());
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
-    common.driver.set_startup_error(None);
-    let mut desired = view.desired.subscribe();
-    let mut statuses = view.statuses.subscribe();
-    let mut going_down = common.is_shutting_down.subscribe();
+    context.driver.set_startup_error(None);
+    let mut desired = channels.desired.clone();
+    let mut statuses = channels.statuses.clone();
+    let mut going_down = context.is_shutting_down.subscribe();
     loop {
         let is_going_down = *going_down.borrow_and_update();
         let now = desired.borrow_and_update().clone();
@@ -47,19 +71,19 @@ pub async fn run(common: Common, view: View, is_new: bool) {
             differs
         });
         let mut retry_delay = None;
-        if view.network().is_none()
-            && let Some(config) = config(&common, &view, &now, is_new)
+        if channels.network.borrow().is_none()
+            && let Some(config) = config(&context, &channels, &now, is_new)
         {
-            let started = skep_network::start(config, common.driver.clone(), feed.subscribe()).await;
+            let started = skep_network::start(config, context.driver.clone(), feed.subscribe()).await;
             let problem = started.as_ref().err().map(|failure| chain(failure));
             if let Some(error) = &problem {
                 tracing::error!(error, "the network of this node does not come up");
                 retry_delay = Some(backoff.next(rand::random()));
             }
-            common.driver.set_startup_error(problem.clone());
-            view.set_problem(Component::NetworkStart, problem);
+            context.driver.set_startup_error(problem.clone());
+            channels.reporter.set_problem(Component::NetworkStart, problem);
             if let Ok(up) = started {
-                view.network.send_replace(Some(Arc::new(up)));
+                channels.network.send_replace(Some(Arc::new(up)));
             }
         }
         tokio::select! {
@@ -72,43 +96,54 @@ pub async fn run(common: Common, view: View, is_new: bool) {
 }
 
 /// Publishes the index that the network has applied, so that the session can report it to the managers.
-pub async fn forward_applied_index(view: View) {
-    let network = view.wait_for(&view.network, Option::is_some).await.flatten();
+pub async fn forward_applied_index(
+    mut network: watch::Receiver<Option<Arc<Network>>>,
+    index: watch::Sender<u64>,
+) {
+    let network = network
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|up| up.clone());
     let Some(mut applied) = network.map(|network| network.applied()) else {
         return;
     };
     applied.mark_changed();
     while applied.changed().await.is_ok() {
-        publish(&view.applied, *applied.borrow_and_update());
+        publish(&index, *applied.borrow_and_update());
     }
 }
 
 /// Without a data plane, all assignments count as applied at once.
-pub async fn apply_nothing(view: View) {
-    let mut desired = view.desired.subscribe();
+pub async fn apply_nothing(mut desired: watch::Receiver<DesiredState>, index: watch::Sender<u64>) {
     desired.mark_changed();
     while desired.changed().await.is_ok() {
-        publish(&view.applied, desired.borrow_and_update().index);
+        publish(&index, desired.borrow_and_update().index);
     }
 }
 
 /// The network's configuration. Returns `None` until the assignments identify this node.
-fn config(common: &Common, view: &View, desired: &DesiredState, is_new: bool) -> Option<NetworkConfig> {
+fn config(
+    context: &AgentContext,
+    channels: &Channels,
+    desired: &DesiredState,
+    is_new: bool,
+) -> Option<NetworkConfig> {
     let swarm = desired.items.swarm.as_ref()?;
     let advertised = desired.underlay_of(&swarm.self_node_id)?.parse().ok()?;
     Some(NetworkConfig {
-        state_dir: common.state_dir.clone(),
-        run_dir: common.run_dir(),
-        pin_dir: common.pin_dir.clone(),
-        engine: common.engine.clone(),
-        gateway: common.gateway.clone(),
-        hook: common.hook,
-        memory: common.memory,
-        data_path_address: local_address(view.nat, advertised),
+        state_dir: context.state_dir.clone(),
+        run_dir: context.run_dir(),
+        pin_dir: context.pin_dir.clone(),
+        engine: context.engine.clone(),
+        gateway: context.gateway.clone(),
+        hook: context.hook,
+        memory: context.memory,
+        data_path_address: local_address(channels.nat, advertised),
         self_index: swarm.self_index,
         is_new,
         data_path_port: data_path_port(&desired.items),
-        ingress_hook: common.ingress_hook.clone(),
-        identity: view.identity.subscribe(),
+        ingress_hook: context.ingress_hook.clone(),
+        identity: channels.identity.clone(),
     })
 }

@@ -11,17 +11,20 @@ use skep_common::blocking::blocking;
 use skep_common::publish::publish;
 use skep_host::error_format::chain;
 use skep_manager::{
-    ClientError, Identity, InvalidKey, JoinError, RunError, RunningManager, UnlockKey, state_dir,
+    ClientError, Clock, Identity, InvalidKey, JoinError, Manager, NodeClient, RunError, RunningManager,
+    UnlockKey, state_dir,
 };
+use skep_model::Managers;
 use skep_model::desired::DesiredState;
 use skep_orchestrator::root_ca;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::core::condition::Component;
 use crate::core::role::{RoleState, Step, may_replace, next_step, renewal_delay};
-use crate::state::{RoleStatus, View};
+use crate::state::{ConditionReporter, MemberChannels, RoleStatus};
 
 /// The system clock may be changed, so the renewal time is recomputed at least this often.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -35,8 +38,37 @@ const JOIN_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// This node's manager, shared with the code that stops the membership.
 pub type SharedManager = Arc<Mutex<Option<RunningManager>>>;
 
+/// The channels that this task uses.
+pub struct Channels {
+    client: Arc<NodeClient>,
+    clock: Clock,
+    desired: watch::Receiver<DesiredState>,
+    managers: watch::Receiver<Managers>,
+    identity: watch::Sender<Identity>,
+    manager: watch::Sender<Option<Arc<Manager>>>,
+    role_status: watch::Sender<RoleStatus>,
+    reporter: ConditionReporter,
+    shutdown: CancellationToken,
+}
+
+impl Channels {
+    pub fn new(all: &MemberChannels) -> Channels {
+        Channels {
+            client: all.client.clone(),
+            clock: all.credentials.clock.clone(),
+            desired: all.desired.subscribe(),
+            managers: all.managers.subscribe(),
+            identity: all.identity.clone(),
+            manager: all.manager.clone(),
+            role_status: all.role_status.clone(),
+            reporter: all.reporter(),
+            shutdown: all.shutdown.clone(),
+        }
+    }
+}
+
 pub struct Setup {
-    pub view: View,
+    pub channels: Channels,
     pub state_dir: PathBuf,
     pub running: SharedManager,
     /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started
@@ -84,8 +116,8 @@ pub async fn run(mut setup: Setup) {
     let started = Instant::now();
     let mut renewed = None;
     let mut has_start_failed = false;
-    let shutdown = setup.view.shutdown.clone();
-    let mut desired = setup.view.desired.subscribe();
+    let shutdown = setup.channels.shutdown.clone();
+    let mut desired = setup.channels.desired.clone();
     while !shutdown.is_cancelled() {
         // Subscribe before deciding, so that any later change triggers another round.
         let state = setup.state();
@@ -147,11 +179,11 @@ impl Setup {
     /// this process. It takes precedence over the system clock, because a clock that is months ahead would
     /// always trigger a renewal, and one that is months behind never.
     fn renewal_due_in(&self, jitter: f64, started: Instant, renewed: Option<Instant>) -> Duration {
-        let Some(names) = self.view.identity.borrow().names() else {
+        let Some(names) = self.channels.identity.borrow().names() else {
             return Duration::ZERO;
         };
         let by_clock =
-            || u64::try_from(self.view.credentials.clock.now_s().saturating_sub(names.issued)).unwrap_or(0);
+            || u64::try_from(self.channels.clock.now_s().saturating_sub(names.issued)).unwrap_or(0);
         let used = match renewed {
             Some(at) => at.elapsed(),
             None => Duration::from_secs(by_clock()).max(started.elapsed()),
@@ -161,7 +193,7 @@ impl Setup {
 
     async fn role_state(&self, due: bool) -> RoleState {
         let running = self.running.lock().await;
-        let identity = self.view.identity.borrow().clone();
+        let identity = self.channels.identity.borrow().clone();
         RoleState {
             cert_raft_id: identity.raft_id,
             trust_digest: root_ca::digest(&identity.root_pem),
@@ -173,7 +205,7 @@ impl Setup {
             needs_restart: running
                 .as_ref()
                 .is_some_and(|running| running.manager.is_waiting_for_disk())
-                && self.view.problem(Component::Storage).is_none(),
+                && self.channels.reporter.problem(Component::Storage).is_none(),
         }
     }
 
@@ -187,28 +219,29 @@ impl Setup {
     }
 
     fn publish_status(&self, error: Option<&RoleError>) {
-        let duty = RoleStatus {
+        let status = RoleStatus {
             is_starting: self.stored_raft_id.is_some(),
             error: error.map(|error| chain(error)).unwrap_or_default(),
         };
         // Only a failed restart of the manager is reported to the other managers.
-        self.view
-            .set_problem(Component::Role, duty.is_starting.then(|| duty.error.clone()));
-        publish(&self.view.role_status, duty);
+        self.channels
+            .reporter
+            .set_problem(Component::Role, status.is_starting.then(|| status.error.clone()));
+        publish(&self.channels.role_status, status);
     }
 
     /// Subscribes to the swarm's state on this node's manager, with the current value marked as seen.
     fn state(&self) -> Option<watch::Receiver<Arc<ClusterState>>> {
-        let mut state = self.view.manager.borrow().as_ref()?.state();
+        let mut state = self.channels.manager.borrow().as_ref()?.state();
         state.mark_unchanged();
         Some(state)
     }
 
     /// Fetches a new certificate, and verifies that it works.
     async fn fetch_certificate(&self) -> Result<Identity, RoleError> {
-        let renewed = self.view.client.renew().await.map_err(RoleError::Renew)?;
-        let now = self.view.credentials.clock.now_s();
-        let old = self.view.identity.borrow().names();
+        let renewed = self.channels.client.renew().await.map_err(RoleError::Renew)?;
+        let now = self.channels.clock.now_s();
+        let old = self.channels.identity.borrow().names();
         let is_better = old
             .zip(renewed.names())
             .is_none_or(|(old, new)| may_replace(&old, &new, now));
@@ -216,7 +249,7 @@ impl Setup {
             return Err(RoleError::Expired);
         }
         // The certificate is stored only after this check, so a crash leaves the old one.
-        self.view
+        self.channels
             .client
             .verify_identity(&renewed)
             .await
@@ -226,7 +259,7 @@ impl Setup {
 
     async fn renew(&mut self) -> Result<(), RoleError> {
         let Some(renewed) = self
-            .view
+            .channels
             .shutdown
             .run_until_cancelled(self.fetch_certificate())
             .await
@@ -237,12 +270,12 @@ impl Setup {
         if let Some(running) = &*self.running.lock().await {
             running.set_identity(renewed.clone());
         }
-        let assigned = self.view.desired.borrow().items.swarm.clone();
+        let assigned = self.channels.desired.borrow().items.swarm.clone();
         let is_stale = assigned.is_some_and(|assigned| {
             let role = assigned.raft_id != renewed.raft_id;
             role || assigned.trust_digest != root_ca::digest(&renewed.root_pem)
         });
-        self.view.identity.send_replace(renewed);
+        self.channels.identity.send_replace(renewed);
         self.save().await?;
         if is_stale {
             Err(RoleError::StaleIssuer)
@@ -255,7 +288,7 @@ impl Setup {
         self.is_unsaved = true;
         let state_dir = self.state_dir.clone();
         let lock = self.unlock_key.clone();
-        let identity = self.view.identity.borrow().clone();
+        let identity = self.channels.identity.borrow().clone();
         blocking(move || identity.store(&state_dir, lock.as_ref()))
             .await
             .map_err(|error| RoleError::Store(error.into()))?;
@@ -272,9 +305,9 @@ impl Setup {
     }
 
     async fn start(&mut self, raft_id: u64) -> Result<(), RoleError> {
-        let identity = self.view.identity.borrow().clone();
-        let roster = self.view.managers.borrow().roster.clone();
-        let clock = self.view.credentials.clock.clone();
+        let identity = self.channels.identity.borrow().clone();
+        let roster = self.channels.managers.borrow().roster.clone();
+        let clock = self.channels.clock.clone();
         // Hold the lock throughout, so that a concurrent shutdown cannot miss a starting manager.
         let mut slot = self.running.lock().await;
         let started = skep_manager::promote(
@@ -289,7 +322,7 @@ impl Setup {
         .await;
         let running = slot.insert(started.map_err(RoleError::Start)?);
         if self.stored_raft_id.take() == Some(raft_id) {
-            self.view
+            self.channels
                 .manager
                 .send_replace(Some(Arc::new(running.manager.clone())));
         }
@@ -300,20 +333,20 @@ impl Setup {
     async fn join_raft(&mut self) -> Result<(), RoleError> {
         let running = self.running.lock().await;
         let Some(running) = &*running else { return Ok(()) };
-        let mut managers = self.view.managers.borrow().clone();
+        let mut managers = self.channels.managers.borrow().clone();
         let listed = managers.addresses.clone();
         managers.addresses.retain(|address| *address != running.advertise);
         // A voter that only changed its address may itself be the leader.
         let own = running.is_voter().then(|| running.advertise.clone());
         managers.addresses.extend(own);
         // The leader may have moved too. This step is then taken again with the leader's new address.
-        let mut managers_rx = self.view.managers.subscribe();
+        let mut managers_rx = self.channels.managers.clone();
         let addresses_changed = async { managers_rx.wait_for(|now| now.addresses != listed).await.is_ok() };
         // The managers refuse a node that was demoted meanwhile, so it would retry forever.
-        let mut desired = self.view.desired.subscribe();
+        let mut desired = self.channels.desired.clone();
         let has_other_role = |desired: &DesiredState| {
-            let managers_rx = desired.items.swarm.as_ref().map(|swarm| swarm.raft_id);
-            managers_rx.is_some_and(|raft_id| raft_id != running.raft_id)
+            let assigned = desired.items.swarm.as_ref().map(|swarm| swarm.raft_id);
+            assigned.is_some_and(|raft_id| raft_id != running.raft_id)
         };
         let is_demoted = async { desired.wait_for(has_other_role).await.is_ok() };
         tokio::select! {
@@ -321,17 +354,17 @@ impl Setup {
             entered = skep_manager::join_raft(running, managers) => entered.map_err(RoleError::JoinRaft)?,
             true = addresses_changed, if running.is_voter() => return Ok(()),
         }
-        self.view
+        self.channels
             .manager
             .send_replace(Some(Arc::new(running.manager.clone())));
         Ok(())
     }
 
     async fn stop(&mut self) -> Result<(), RoleError> {
-        self.view.manager.send_replace(None);
+        self.channels.manager.send_replace(None);
         let running = self.running.lock().await.take();
         let generation = self
-            .view
+            .channels
             .desired
             .borrow()
             .items
@@ -349,7 +382,7 @@ impl Setup {
 
     /// Encrypts the stored keys with the swarm's unlock key, or decrypts them, as the swarm's spec says.
     async fn relock(&mut self) -> Result<(), RoleError> {
-        let manager = self.view.manager();
+        let manager = self.channels.manager.borrow().clone();
         let Some(manager) = manager else { return Ok(()) };
         let state = manager.state().borrow().clone();
         let Some(cluster) = &state.cluster else {
@@ -360,7 +393,7 @@ impl Setup {
             return Ok(());
         }
         let state_dir = self.state_dir.clone();
-        let identity = self.view.identity.borrow().clone();
+        let identity = self.channels.identity.borrow().clone();
         let old = self.unlock_key.clone();
         let new = desired_key.clone();
         blocking(move || state_dir::relock(&state_dir, &identity, old.as_ref(), new.as_ref()))

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn start(directory: &Path, stored: Option<u64>) -> Member {
     let run_dir = directory.join("run");
-    let common = Common {
+    let context = AgentContext {
         state_dir: directory.to_path_buf(),
         files: TaskFiles::new(directory, &run_dir),
         pin_dir: directory.join("pins"),
@@ -52,7 +52,7 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
         underlay: "233.252.0.1".into(),
         ..PeerAssignment::default()
     });
-    let identity = View::for_tests().identity.borrow().clone();
+    let identity = MemberChannels::for_tests().identity.borrow().clone();
     let start = StartParams {
         identity,
         managers: Managers::default(),
@@ -68,12 +68,12 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
             ..DesiredState::default()
         },
     };
-    Member::start(&common, start)
+    Member::start(&context, start)
 }
 
-async fn problem(view: &View, part: Component) -> String {
+async fn problem(channels: &MemberChannels, part: Component) -> String {
     let has_problem = |condition: &Condition| condition.problem(part).is_some();
-    let condition = timeout(TIMEOUT, view.wait_for(&view.condition, has_problem)).await;
+    let condition = timeout(TIMEOUT, channels.wait_for(&channels.condition, has_problem)).await;
     condition.unwrap().unwrap().problem(part).unwrap().clone()
 }
 
@@ -81,28 +81,37 @@ async fn problem(view: &View, part: Component) -> String {
 async fn a_network_that_does_not_come_up_is_a_problem_of_the_node() {
     let directory = tempfile::tempdir().unwrap();
     let member = start(directory.path(), None).await;
-    let text = problem(member.view(), Component::NetworkStart).await;
+    let text = problem(member.channels(), Component::NetworkStart).await;
     assert!(text.contains("data path address 233.252.0.1"), "{text}");
-    assert!(member.view().network().is_none());
+    assert!(member.channels().network().is_none());
 }
 
 #[tokio::test]
 async fn a_manager_that_does_not_start_again_is_a_problem_of_the_node() {
     let directory = tempfile::tempdir().unwrap();
     let member = start(directory.path(), Some(7)).await;
-    assert!(member.view().role_status.borrow().is_starting);
-    let text = problem(member.view(), Component::Role).await;
-    assert_eq!(member.view().role_status.borrow().error, text);
+    assert!(member.channels().role_status.borrow().is_starting);
+    let text = problem(member.channels(), Component::Role).await;
+    assert_eq!(member.channels().role_status.borrow().error, text);
 }
 
 #[tokio::test]
 async fn the_end_of_a_membership_ends_its_tasks_and_all_waits() {
     let directory = tempfile::tempdir().unwrap();
     let member = start(directory.path(), None).await;
-    let view = member.view().clone();
-    problem(&view, Component::NetworkStart).await;
-    let both = async { tokio::join!(view.wait_for(&view.network, Option::is_some), member.stop(false)) };
+    let channels = member.channels().clone();
+    problem(&channels, Component::NetworkStart).await;
+    let both = async {
+        tokio::join!(
+            channels.wait_for(&channels.network, Option::is_some),
+            member.stop(false)
+        )
+    };
     let (network, errors) = timeout(TIMEOUT, both).await.unwrap();
     assert!(network.is_none() && errors.is_empty());
-    assert_eq!(view.desired.sender_count(), 1, "a task still has the channels");
+    assert_eq!(
+        channels.desired.sender_count(),
+        1,
+        "a task still has the channels"
+    );
 }

@@ -25,7 +25,7 @@ const CREATE: &str = "POST /containers/create";
 
 struct Node {
     engine: ScriptedEngine,
-    view: View,
+    channels: MemberChannels,
     directory: TempDir,
     reconciler: Option<JoinHandle<()>>,
 }
@@ -43,11 +43,11 @@ impl Node {
         let directory = tempfile::tempdir().unwrap();
         let engine = ScriptedEngine::default();
         engine.serve(&directory.path().join("engine.sock"));
-        let view = View::for_tests();
-        view.desired.send_modify(|desired| desired.complete = true);
+        let channels = MemberChannels::for_tests();
+        channels.desired.send_modify(|desired| desired.complete = true);
         let mut node = Node {
             engine,
-            view,
+            channels,
             directory,
             reconciler: None,
         };
@@ -66,7 +66,7 @@ impl Node {
             files: TaskFiles::new(&path.join("state"), &path.join("run")),
             sockets: Sockets::default(),
             gateway: GatewayFiles::new(&path.join("state"), &path.join("run")),
-            view: self.view.clone(),
+            channels: Channels::new(&self.channels),
         }
     }
 
@@ -84,7 +84,7 @@ impl Node {
     }
 
     fn change(&self, change: impl FnOnce(&mut Assignments)) {
-        self.view
+        self.channels
             .desired
             .send_modify(|desired| change(Arc::make_mut(&mut desired.items)));
     }
@@ -102,12 +102,12 @@ impl Node {
     }
 
     async fn reaches(&self, id: &str, state: TaskState, within: Duration) -> TaskStatus {
-        let mut statuses = self.view.statuses.subscribe();
+        let mut statuses = self.channels.statuses.subscribe();
         let reached = statuses.wait_for(|statuses| statuses.get(id).is_some_and(|s| s.state() == state));
         let status = timeout(within, reached)
             .await
             .map(|statuses| statuses.unwrap()[id].clone());
-        status.unwrap_or_else(|_| panic!("{id} is not {state:?}: {:?}", *self.view.statuses.borrow()))
+        status.unwrap_or_else(|_| panic!("{id} is not {state:?}: {:?}", *self.channels.statuses.borrow()))
     }
 }
 
@@ -122,7 +122,7 @@ async fn containers_whose_inspection_hangs_delay_no_other_task() {
     sleep(SEVERAL_LIST_INTERVALS).await;
     node.engine.script().set("victim", "exited", "die");
     node.reaches("victim", Failed, SHORT_TIMEOUT).await;
-    assert_eq!(node.view.problem(Component::Engine), None);
+    assert_eq!(node.channels.problem(Component::Engine), None);
     assert_eq!(
         node.engine.count("GET /events"),
         1,
@@ -132,7 +132,7 @@ async fn containers_whose_inspection_hangs_delay_no_other_task() {
     assert!(
         stuck
             .iter()
-            .all(|id| !node.view.statuses.borrow().contains_key(id))
+            .all(|id| !node.channels.statuses.borrow().contains_key(id))
     );
 }
 
@@ -158,7 +158,7 @@ async fn starts_that_hang_make_room_for_others_and_say_why_they_wait() {
 async fn a_container_that_cannot_be_inspected_still_ends_and_is_removed() {
     let node = Node::start(&[("damaged", Some(Fault::InspectFails))]);
     sleep(SHORT_TIMEOUT).await;
-    assert!(node.view.statuses.borrow().is_empty());
+    assert!(node.channels.statuses.borrow().is_empty());
     // No event reports this exit.
     node.engine.script().states.insert("damaged".into(), "exited");
     let status = node.reaches("damaged", Failed, SEVERAL_LIST_INTERVALS).await;
@@ -189,7 +189,7 @@ async fn what_happened_while_no_events_came_is_found() {
     node.reaches("ends", Failed, SHORT_TIMEOUT).await;
     let status = node.reaches("vanishes", Failed, SHORT_TIMEOUT).await;
     assert!(status.err.starts_with("No such container"), "{status:?}");
-    assert!(!node.view.statuses.borrow().contains_key("stays"));
+    assert!(!node.channels.statuses.borrow().contains_key("stays"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -235,17 +235,17 @@ async fn an_engine_that_stays_away_is_a_problem_of_the_node_and_fails_no_task() 
     node.engine.script().followers.clear();
     sleep(SHORT_TIMEOUT).await;
     assert_eq!(
-        node.view.problem(Component::Engine),
+        node.channels.problem(Component::Engine),
         None,
         "the Engine may only restart"
     );
     node.assign("new", Assigned, None);
     sleep(SEVERAL_LIST_INTERVALS).await;
-    assert!(node.view.problem(Component::Engine).is_some());
+    assert!(node.channels.problem(Component::Engine).is_some());
     node.engine.script().is_down = false;
     node.reaches("new", Running, SEVERAL_LIST_INTERVALS).await;
-    assert_eq!(node.view.problem(Component::Engine), None);
-    assert!(!node.view.statuses.borrow().contains_key("stays"));
+    assert_eq!(node.channels.problem(Component::Engine), None);
+    assert!(!node.channels.statuses.borrow().contains_key("stays"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 //! pull an image again, and sets the default `--stop-grace-period`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::blocking::{blocking, in_place};
@@ -26,12 +27,12 @@ use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::Channels;
 use super::call_limiter::CallLimiter;
 use super::etc_files::{self, HostsError};
 use crate::core::condition::Component;
 use crate::core::plan::{Action, LISTEN_DEADLINE_MS, Millis};
 use crate::io::{dynamic_ports, sockets};
-use crate::state::View;
 
 /// Swarm's default of `--stop-grace-period`.
 const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -73,7 +74,7 @@ pub struct Worker {
     pub engine: Engine,
     pub files: TaskFiles,
     pub sockets: Sockets,
-    pub view: View,
+    pub channels: Channels,
     pub limiter: CallLimiter,
     pub pulls: Pulls,
     pub volumes: Preparer,
@@ -86,6 +87,11 @@ pub struct Worker {
 }
 
 impl Worker {
+    /// This node's network, once it is up.
+    pub fn network(&self) -> Option<Arc<Network>> {
+        self.channels.network.borrow().clone()
+    }
+
     pub async fn perform(&self, action: Action, desired: &DesiredState) -> Outcome {
         match action {
             Action::Report { task_id, .. } => Outcome::Inspect(task_id),
@@ -172,7 +178,7 @@ impl Worker {
 
     /// Makes sure that the task's volumes have the data that the managers expect.
     async fn prepare_volumes(&self, task_id: &str) -> Result<(), Outcome> {
-        let desired = self.view.desired.borrow().clone();
+        let desired = self.channels.desired.borrow().clone();
         let Some(task) = desired
             .task(task_id)
             .filter(|task| !task.spec.container.mounts.is_empty())
@@ -196,7 +202,7 @@ impl Worker {
     /// begun.
     fn track_call(&self) -> Result<TaskTrackerToken, Outcome> {
         let call = self.calls.token();
-        if self.view.shutdown.is_cancelled() {
+        if self.channels.shutdown.is_cancelled() {
             let reason = "the agent stops, or its node leaves the swarm".into();
             return Err(Outcome::Retry { reason });
         }
@@ -235,13 +241,13 @@ impl Worker {
     }
 
     fn node_id(&self) -> String {
-        self.view.desired.borrow().node_id.clone()
+        self.channels.desired.borrow().node_id.clone()
     }
 
     /// Waits until the task should stop or is gone.
     async fn wait_until_cancelled(&self, task_id: &str) {
         let leaving = |task: Option<&TaskAssignment>| task.is_none_or(|t| t.should_stop());
-        let mut desired = self.view.desired.subscribe();
+        let mut desired = self.channels.desired.clone();
         if desired.wait_for(|d| leaving(d.task(task_id))).await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -265,7 +271,7 @@ impl Worker {
 
     /// The node's settings that apply to every task.
     fn base_context(&self, desired: &DesiredState) -> NodeContext {
-        let description = self.view.description.borrow().clone().unwrap_or_default();
+        let description = self.channels.description.borrow().clone().unwrap_or_default();
         let platform = description.platform.unwrap_or_default();
         NodeContext {
             node_id: desired.node_id.clone(),
@@ -279,7 +285,7 @@ impl Worker {
 
     async fn context(&self, task: &TaskAssignment, desired: &DesiredState) -> Result<NodeContext, Outcome> {
         let mut context = self.base_context(desired);
-        if task.networks.is_empty() || !self.view.has_data_plane {
+        if task.networks.is_empty() || !self.channels.has_data_plane {
             // The task uses the Engine's default bridge, as in Swarm.
             return Ok(context);
         }
@@ -291,12 +297,12 @@ impl Worker {
             context.networks = own.into_iter().map(|name| (name.to_string(), None)).collect();
             return Ok(context);
         }
-        let Some(network) = self.view.network() else {
+        let Some(network) = self.network() else {
             return Err(self.network_unavailable());
         };
         tokio::select! {
             () = wait_for_data_plane(&network, desired.index) => {}
-            () = self.view.shutdown.cancelled() => {}
+            () = self.channels.shutdown.cancelled() => {}
         }
         for attachment in &task.networks {
             if let Some(name) = predefined_name(&attachment.network_id) {
@@ -338,7 +344,7 @@ impl Worker {
     /// The task waits while the node's network is starting. If the start has failed, the task is rejected so
     /// that it can run on another node.
     fn network_unavailable(&self) -> Outcome {
-        match self.view.problem(Component::NetworkStart) {
+        match self.channels.reporter.problem(Component::NetworkStart) {
             None => Outcome::Retry {
                 reason: format!("{NOT_UP} yet"),
             },
@@ -393,7 +399,7 @@ impl Worker {
             return outcome;
         }
         let permit = self.limiter.acquire_for_start().await;
-        let swap = blocking_restore(&self.view.desired.borrow().items, task_id);
+        let swap = blocking_restore(&self.channels.desired.borrow().items, task_id);
         if let Some(reason) = swap {
             return Outcome::Retry { reason };
         }
@@ -430,7 +436,7 @@ impl Worker {
     /// dynamic ports from the managers.
     async fn await_allow_list(&self, task_id: &str) {
         let has_list = self
-            .view
+            .channels
             .desired
             .borrow()
             .task(task_id)
@@ -439,24 +445,27 @@ impl Worker {
             return;
         }
         let has_numbers = |task: &TaskAssignment| !task.ports.iter().any(is_dynamic);
-        let known = self.view.wait_for(&self.view.desired, |desired| {
-            desired.task(task_id).is_none_or(has_numbers)
-        });
-        if let (Some(desired), Some(network)) = (known.await, self.view.network()) {
-            self.view
-                .shutdown
-                .run_until_cancelled(network.applied().wait_for(|&at| at >= desired.index))
-                .await;
-        }
+        let mut desired = self.channels.desired.clone();
+        let enforced = async {
+            let known = desired.wait_for(|desired| desired.task(task_id).is_none_or(has_numbers));
+            let index = known.await.ok()?.index;
+            self.network()?
+                .applied()
+                .wait_for(|&at| at >= index)
+                .await
+                .ok()
+                .map(drop)
+        };
+        self.channels.shutdown.run_until_cancelled(enforced).await;
     }
 
     async fn finish_etc_files(&self, task_id: &str, container_id: &str) -> Result<(), Outcome> {
-        let desired = self.view.desired.borrow().clone();
-        let Some(task) = desired.task(task_id).filter(|_| self.view.has_data_plane) else {
+        let desired = self.channels.desired.borrow().clone();
+        let Some(task) = desired.task(task_id).filter(|_| self.channels.has_data_plane) else {
             return Ok(());
         };
         let dir = self.files.directory(task_id);
-        if let Some(network) = self.view.network() {
+        if let Some(network) = self.network() {
             etc_files::use_loopback_when_ready(&network, &dir, task);
         }
         let filled = etc_files::fill_hosts(&self.engine, &dir, task, &desired.items, container_id).await;
@@ -476,7 +485,7 @@ impl Worker {
     /// Connects the gateway's container to its task's current networks. A failure on one network does not
     /// affect the others.
     async fn connect(&self, task_id: &str, container_id: &str, desired: &DesiredState) -> Outcome {
-        let (Some(task), Some(network)) = (desired.task(task_id), self.view.network()) else {
+        let (Some(task), Some(network)) = (desired.task(task_id), self.network()) else {
             return Outcome::Inspect(container_id.to_string());
         };
         wait_for_data_plane(&network, desired.index).await;
@@ -502,7 +511,7 @@ impl Worker {
     /// Disables connection tracking in the task's container. If that fails, the task is only slower.
     async fn disable_conntrack(&self, task_id: &str, container_id: &str) {
         if !self
-            .view
+            .channels
             .desired
             .borrow()
             .task(task_id)
@@ -525,7 +534,7 @@ impl Worker {
     }
 
     async fn await_listening(&self, task_id: &str, pid: i64) -> Outcome {
-        let task = self.view.desired.borrow().task(task_id).cloned();
+        let task = self.channels.desired.borrow().task(task_id).cloned();
         let published = task.iter().flat_map(|t| &t.ports);
         let ports: Vec<u16> = published
             .filter(|p| p.protocol() == Protocol::Tcp)
@@ -564,7 +573,7 @@ impl Worker {
     /// for connections that were in flight when the last node removed the task from its tables.
     async fn drain(&self, task_id: &str, pid: i64, left: Millis) -> Outcome {
         let is_dropped = || {
-            let desired = self.view.desired.borrow();
+            let desired = self.channels.desired.borrow();
             let task = desired.task(task_id);
             task.is_none_or(|t| t.drain == 0 || uses_host_network(t))
         };
@@ -624,7 +633,7 @@ impl Worker {
         if !*may_exist {
             return;
         }
-        let desired = self.view.desired.borrow().clone();
+        let desired = self.channels.desired.borrow().clone();
         let is_needed = |name: &str| {
             let mut tasks = desired.items.tasks.values();
             tasks.any(|task| task.spec.container.image == name && !task.should_stop())

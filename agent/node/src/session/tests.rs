@@ -1,14 +1,13 @@
 //! Tests the session's loop against a scripted manager, with a paused clock. The assignments are stored in a
 //! real file.
 
-use std::sync::Arc;
-
 use skep_model::TaskState::{self, Running, Starting};
 use skep_model::{
     Assignments, AssignmentsKind, AssignmentsMessage, CommitProof, NodeDescription, SwarmAssignment,
     TaskAssignment, TaskStatus,
 };
 use tempfile::TempDir;
+use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, yield_now};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -23,7 +22,7 @@ async fn settle() {
 
 /// A node whose session is under test.
 struct Node {
-    view: View,
+    channels: MemberChannels,
     clients: mpsc::UnboundedReceiver<Client>,
     directory: TempDir,
     _session: AbortOnDropHandle<()>,
@@ -42,7 +41,7 @@ const QUEUE_CAPACITY: usize = 4;
 impl Node {
     /// Starts the session once the test awaits something.
     fn new() -> Node {
-        let view = View::for_tests();
+        let channels = MemberChannels::for_tests();
         let directory = tempfile::tempdir().unwrap();
         let (started, clients) = mpsc::unbounded_channel();
         let connect = move |config: SessionConfig| {
@@ -62,14 +61,19 @@ impl Node {
             }
         };
         let setup = Setup {
-            view: view.clone(),
+            channels: Channels::new(&channels),
             state_dir: directory.path().to_path_buf(),
             newest_level: 3,
-            logs: LogStreamer::new(PathBuf::new(), view.clone()),
-            reverse_tunnels: mpsc::channel(1).0,
+            logs: LogStreamer::new(PathBuf::new(), channels.client.clone(), channels.shutdown.clone()),
+            tunnels: TunnelOpener {
+                client: channels.client.clone(),
+                api: mpsc::channel(1).0,
+                relays: channels.relays.clone(),
+                shutdown: channels.shutdown.clone(),
+            },
         };
         Node {
-            view,
+            channels,
             clients,
             directory,
             _session: AbortOnDropHandle::new(tokio::spawn(run(setup, connect))),
@@ -96,17 +100,17 @@ impl Node {
             unhealthy,
             ..TaskStatus::default()
         };
-        self.view
+        self.channels
             .statuses
             .send_replace(Arc::new([("t1".to_string(), status)].into()));
     }
 
     fn set_problem(&self, part: Component, text: &str) {
-        self.view.set_problem(part, Some(text.to_string()));
+        self.channels.reporter().set_problem(part, Some(text.to_string()));
     }
 
     fn index(&self) -> u64 {
-        self.view.desired.borrow().index
+        self.channels.desired.borrow().index
     }
 }
 
@@ -188,18 +192,18 @@ async fn the_node_greets_when_a_problem_comes_and_when_it_goes() {
     assert_eq!(client.sent_messages().await, ["unable: no Engine; port taken"]);
     node.set_problem(Component::Engine, "no Engine");
     assert_eq!(client.sent_messages().await, NOTHING);
-    node.view.set_problem(Component::Engine, None);
+    node.channels.reporter().set_problem(Component::Engine, None);
     assert_eq!(client.sent_messages().await, ["able: port taken"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_node_greets_when_a_fact_changes() {
     let (node, mut client) = Node::with_task().await;
-    node.view
+    node.channels
         .description
         .send_replace(Some(NodeDescription::default()));
     assert_eq!(client.sent_messages().await, ["able: "]);
-    node.view.update_condition(|condition| condition.mtu = 1450);
+    node.channels.reporter().update(|condition| condition.mtu = 1450);
     settle().await;
     let Ok(NodeMessage::Hello(hello)) = client.messages.try_recv() else {
         panic!("no greeting");
@@ -211,11 +215,11 @@ async fn the_node_greets_when_a_fact_changes() {
 async fn news_from_the_time_without_a_manager_is_told_to_the_next_manager() {
     let (node, mut client) = Node::with_task().await;
     client.disconnect().await;
-    assert_eq!(node.view.session_status.borrow().last_error, "gone");
-    assert!(!node.view.desired.borrow().complete);
+    assert_eq!(node.channels.session_status.borrow().last_error, "gone");
+    assert!(!node.channels.desired.borrow().complete);
     node.set_problem(Component::Engine, "no Engine");
     node.observe(Running, false);
-    node.view.applied.send_replace(1);
+    node.channels.applied.send_replace(1);
     assert_eq!(client.sent_messages().await, NOTHING);
     client.connect().await;
     assert_eq!(
@@ -223,7 +227,7 @@ async fn news_from_the_time_without_a_manager_is_told_to_the_next_manager() {
         ["unable: no Engine", "Running", "applied 1"]
     );
     assert_eq!(
-        node.view.session_status.borrow().manager.as_deref(),
+        node.channels.session_status.borrow().manager.as_deref(),
         Some("m1:2377")
     );
 }
@@ -231,7 +235,7 @@ async fn news_from_the_time_without_a_manager_is_told_to_the_next_manager() {
 #[tokio::test(start_paused = true)]
 async fn a_new_session_repeats_what_the_old_session_may_have_lost() {
     let (node, mut client) = Node::with_task().await;
-    node.view.applied.send_replace(1);
+    node.channels.applied.send_replace(1);
     assert_eq!(client.sent_messages().await, ["applied 1"]);
     node.observe(Running, false);
     assert_eq!(client.sent_messages().await, ["Running"]);
@@ -272,7 +276,7 @@ async fn a_client_that_takes_nothing_is_replaced() {
     assert!(node.clients.is_empty());
     assert_eq!(node.next_client().await.first.message, QUEUE_CAPACITY.to_string());
     assert!(
-        node.view
+        node.channels
             .session_status
             .borrow()
             .last_error
@@ -285,7 +289,7 @@ async fn a_client_that_ends_is_replaced() {
     let (mut node, client) = Node::with_task().await;
     drop(client);
     node.next_client().await;
-    assert_eq!(node.view.session_status.borrow().manager, None);
+    assert_eq!(node.channels.session_status.borrow().manager, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -300,7 +304,7 @@ async fn changes_that_do_not_fit_start_a_new_client_and_remove_nothing() {
     };
     client.send_event(SessionEvent::Assignments(gap)).await;
     node.next_client().await;
-    let desired = node.view.desired.borrow();
+    let desired = node.channels.desired.borrow();
     assert!(desired.task("t1").is_some() && desired.index == 1 && !desired.complete);
 }
 
@@ -312,13 +316,13 @@ async fn the_node_keeps_what_it_hears_of_managers_and_of_the_log() {
         ..SwarmAssignment::default()
     };
     client.send_event(complete(2, &Assignments::single(swarm))).await;
-    assert_eq!(node.view.credentials.managers.borrow().addresses, ["m2:2377"]);
+    assert_eq!(node.channels.credentials.managers.borrow().addresses, ["m2:2377"]);
     let seen = CommitProof {
         index: 9,
         signature: vec![1],
     };
     client.send_event(SessionEvent::Seen(seen.clone())).await;
-    let file = SeenIndexFile::new(node.directory.path(), node.view.writes.clone());
+    let file = SeenIndexFile::new(node.directory.path(), node.channels.writes.clone());
     assert_eq!(file.load(), Some(seen));
 }
 

@@ -27,6 +27,8 @@ struct Node {
     identity: watch::Receiver<Identity>,
     directory: TempDir,
     _role: AbortOnDropHandle<()>,
+    /// Keeps the channels open.
+    _channels: MemberChannels,
 }
 
 impl Node {
@@ -36,13 +38,13 @@ impl Node {
             addresses: managers,
             roster: roster(&manager.state().borrow()),
         };
-        let view = View::new(running.identity.clone(), managers, running.clock().clone());
-        view.manager.send_replace(Some(Arc::new(manager.clone())));
+        let channels = MemberChannels::new(running.identity.clone(), managers, running.clock().clone());
+        channels.manager.send_replace(Some(Arc::new(manager.clone())));
         Node {
             manager,
-            identity: view.identity.subscribe(),
+            identity: channels.identity.subscribe(),
             _role: AbortOnDropHandle::new(tokio::spawn(run(Setup {
-                view,
+                channels: Channels::new(&channels),
                 state_dir: directory.path().to_path_buf(),
                 running: Arc::new(Mutex::new(Some(running))),
                 stored_raft_id: None,
@@ -51,6 +53,7 @@ impl Node {
                 newest_level: feature_level::LATEST,
             }))),
             directory,
+            _channels: channels,
         }
     }
 
@@ -177,9 +180,9 @@ async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
     let mut running = first(directory.path(), free_address()).await;
     // Nothing listens at that address.
     running.advertise = free_address().to_string();
-    let view = View::new(running.identity.clone(), Managers::default(), Clock::default());
+    let channels = MemberChannels::new(running.identity.clone(), Managers::default(), Clock::default());
     let mut setup = Setup {
-        view: view.clone(),
+        channels: Channels::new(&channels),
         state_dir: directory.path().to_path_buf(),
         running: Arc::new(Mutex::new(Some(running))),
         stored_raft_id: None,
@@ -193,10 +196,11 @@ async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
             raft_id: 0,
             ..SwarmAssignment::default()
         };
-        view.desired
+        channels
+            .desired
             .send_modify(|desired| desired.items = Arc::new(Assignments::single(worker)));
     };
     let (entered, ()) = tokio::join!(setup.join_raft(), demote);
     entered.unwrap();
-    assert!(view.manager().is_none());
+    assert!(channels.manager().is_none());
 }

@@ -70,7 +70,7 @@ async fn creates_are_limited_and_a_shutdown_awaits_those_under_way_but_begins_no
     }
     sleep(SHORT_TIMEOUT).await;
     assert_eq!(node.engine.count(CREATE), parallel_starts());
-    node.view.shutdown.cancel();
+    node.channels.shutdown.cancel();
     sleep(SETTLE_TIME).await;
     assert!(!node.has_ended());
     node.engine.script().held.clear();
@@ -85,7 +85,7 @@ async fn a_shutdown_gives_up_on_a_start_that_hangs_and_stops_no_container() {
     let node = Node::start(&[("stays", None)]);
     node.assign("web", Assigned, Some(Fault::StartHangs));
     sleep(SHORT_TIMEOUT).await;
-    node.view.shutdown.cancel();
+    node.channels.shutdown.cancel();
     sleep(SETTLE_TIME).await;
     assert!(!node.has_ended());
     sleep(SHUTDOWN_TIMEOUT).await;

@@ -15,7 +15,7 @@ async fn a_stop_that_hangs_is_repeated_and_its_task_does_not_count_as_shut_down(
     node.reaches("other", TaskState::Shutdown, SHORT_TIMEOUT).await;
     sleep(SEVERAL_LIST_INTERVALS * 2).await;
     assert_eq!(node.engine.count(STOP), 2);
-    assert!(!node.view.statuses.borrow().contains_key("web"));
+    assert!(!node.channels.statuses.borrow().contains_key("web"));
     node.engine.script().held.clear();
     node.reaches("web", TaskState::Shutdown, SHORT_TIMEOUT).await;
 }
@@ -52,11 +52,15 @@ async fn a_removal_that_fails_is_repeated_with_growing_pauses_after_the_task_is_
 #[tokio::test(start_paused = true)]
 async fn an_unknown_container_stays_until_the_list_of_tasks_is_complete() {
     let node = Node::start(&[("web", None)]);
-    node.view.desired.send_modify(|desired| desired.complete = false);
+    node.channels
+        .desired
+        .send_modify(|desired| desired.complete = false);
     node.change(|items| items.tasks.clear());
     sleep(SEVERAL_LIST_INTERVALS).await;
     assert_eq!(node.engine.changes(), Vec::<String>::new());
-    node.view.desired.send_modify(|desired| desired.complete = true);
+    node.channels
+        .desired
+        .send_modify(|desired| desired.complete = true);
     sleep(SETTLE_TIME * 2).await;
     assert_eq!(node.engine.changes(), [STOP, REMOVE]);
 }
