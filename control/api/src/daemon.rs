@@ -8,8 +8,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use skep_manager::{Manager, UnlockKey};
+use skep_model::api::alerts::AlertTest;
 use skep_model::api::ingress::IngressStatus;
 use skep_model::api::status::Status;
+use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
 use skep_model::{Assignments, Availability, ClusterSpec, Flow, NetworkAssignment, NodeUsageStats};
@@ -195,14 +197,29 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn handle_get(&self, path: &str) -> Option<serde_json::Value>;
     /// Subscribes to this node's network flows, for as long as the receiver lives.
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError>;
-    /// Handles `POST /skep/<path>` on this node, and returns the response body. `None` if there is no such
-    /// endpoint.
-    async fn handle_post(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>>;
+    /// Rotates this node's WireGuard keys. Returns whether this call started a rotation.
+    async fn rekey(&self) -> Result<bool, ApiError> {
+        Err(page_not_found())
+    }
+    /// Sends a test alert.
+    async fn test_alert(&self) -> Result<AlertTest, ApiError> {
+        Err(page_not_found())
+    }
+    /// Creates a link to the dashboard that is valid for `duration`, such as `8h`.
+    async fn ui_link(&self, _duration: &str, _may_change: bool) -> Result<UiLink, ApiError> {
+        Err(page_not_found())
+    }
+    /// Tells the node that its host is shutting down.
+    fn notify_host_shutdown(&self) {}
     /// Handles `POST /skep/backups`, which the volume backup commands send to a manager.
     async fn backups(&self, _request: serde_json::Value) -> Result<serde_json::Value, ApiError> {
-        Err(ApiError {
-            status: 404,
-            message: "page not found".to_string(),
-        })
+        Err(page_not_found())
+    }
+}
+
+fn page_not_found() -> ApiError {
+    ApiError {
+        status: 404,
+        message: "page not found".to_string(),
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 use serde::Serialize;
+use serde_json::json;
 use skep_model::PayloadKind;
 
 use crate::core::query::{Query, decode};
@@ -101,12 +102,16 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("GET", ["skep", "dns", "answering"]) => ok_or_not_found(api.daemon.dns_status().await),
         ("GET", ["skep", "inventory", names]) => ok_or_not_found(api.daemon.inventory(names).await),
         ("GET", ["skep", ..]) => ok_or_not_found(api.daemon.handle_get(&segments[1..].join("/")).await),
-        ("POST", ["skep", ..]) => ok_or_not_found(
-            api.daemon
-                .handle_post(&segments[1..].join("/"))
-                .await
-                .transpose()?,
-        ),
+        ("POST", ["skep", "net", "rekey"]) => ok(&json!({"begun": api.daemon.rekey().await?})),
+        ("POST", ["skep", "alert", "test"]) => ok(&api.daemon.test_alert().await?),
+        ("POST", ["skep", "ui", "link", duration, access @ ..]) => {
+            ok(&api.daemon.ui_link(duration, access == ["change"]).await?)
+        }
+        ("POST", ["skep", "shutdown"]) => {
+            api.daemon.notify_host_shutdown();
+            ok(&json!({}))
+        }
+        ("POST", ["skep", ..]) => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
         (_, ["networks", ..]) => networks::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["volumes", ..]) => volumes::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["containers", ..]) => containers::handle(api, method.as_str(), &segments, call, &query).await,

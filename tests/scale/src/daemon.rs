@@ -117,8 +117,4 @@ impl NodeDaemon for ManagerOnlyDaemon {
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
         refused()
     }
-
-    async fn handle_post(&self, _: &str) -> Option<Result<Value, ApiError>> {
-        None
-    }
 }

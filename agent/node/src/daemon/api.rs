@@ -13,9 +13,11 @@ use skep_api::{
 use skep_common::blocking::in_place;
 use skep_manager::state_dir::list_retained;
 use skep_manager::{Manager, UnlockKey};
+use skep_model::api::alerts::AlertTest;
 use skep_model::api::finding::Finding;
 use skep_model::api::ingress::IngressStatus;
 use skep_model::api::status::Status;
+use skep_model::api::ui::UiLink;
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
 use skep_model::{Assignments, Flow, NodeUsageStats};
@@ -218,8 +220,20 @@ impl NodeDaemon for Daemon {
         endpoints::subscribe_flows(self).await
     }
 
-    async fn handle_post(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>> {
-        endpoints::handle_action(self, path).await
+    async fn rekey(&self) -> Result<bool, ApiError> {
+        endpoints::rekey(self).await
+    }
+
+    async fn test_alert(&self) -> Result<AlertTest, ApiError> {
+        endpoints::test_alert(self).await
+    }
+
+    async fn ui_link(&self, duration: &str, may_change: bool) -> Result<UiLink, ApiError> {
+        endpoints::ui_link(self, duration, may_change).await
+    }
+
+    fn notify_host_shutdown(&self) {
+        self.context.is_shutting_down.send_replace(true);
     }
 
     async fn backups(&self, request: serde_json::Value) -> Result<serde_json::Value, ApiError> {

@@ -1,5 +1,5 @@
 //! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including
-//! errors and damaged files. Also starts `skep net rekey`, and receives the host's shutdown notice. The names
+//! errors and damaged files. Also rotates keys, sends test alerts and creates dashboard links. The names
 //! of the rows and columns are in `agent/cli/src/commands/tables.rs`.
 //! `agent/network/src/floating_ip/core/status.rs` has the data for `skep ingress ls`, and `findings.rs` lists
 //! this node's problems.
@@ -101,20 +101,6 @@ async fn wait_for_settled_manager(daemon: &Daemon) {
     }
 }
 
-/// Serves an endpoint that performs an action. Returns `None` for an unknown path.
-pub async fn handle_action(daemon: &Daemon, path: &str) -> Option<Result<Value, ApiError>> {
-    match path.trim_matches('/') {
-        "net/rekey" => Some(rekey(daemon).await),
-        "alert/test" => Some(test_alert(daemon).await.map(|test| json!(test))),
-        path if path.starts_with("ui/link/") => Some(ui_link(daemon, path).await.map(|link| json!(link))),
-        "shutdown" => {
-            daemon.context.is_shutting_down.send_replace(true);
-            Some(Ok(json!({})))
-        }
-        _ => None,
-    }
-}
-
 async fn ui(daemon: &Daemon) -> UiStatus {
     let unknown = |problem| UiStatus {
         is_served: None,
@@ -130,16 +116,12 @@ async fn ui(daemon: &Daemon) -> UiStatus {
     controller::status_json(&state, &daemon.context.ui.borrow())
 }
 
-/// `path` is `ui/link/DURATION/read` or `ui/link/DURATION/change`, with a duration such as `8h`.
-async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
+pub async fn ui_link(daemon: &Daemon, duration: &str, may_change: bool) -> Result<UiLink, ApiError> {
     let channels = daemon.member_channels()?;
     let manager = channels.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
-    let mut segments = path.split('/').skip(2);
-    let time = segments.next().unwrap_or_default();
-    let kind = segments.next();
     let state = manager.state().borrow().clone();
     let ui_status = daemon.context.ui.borrow().clone();
-    let request = (time, kind == Some("change"));
+    let request = (duration, may_change);
     let now = daemon.context.clock.now_s();
     let name = controller::host_name(&state, now).await;
     controller::create_link(
@@ -151,16 +133,15 @@ async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
     )
 }
 
-/// Rotates the WireGuard keys, and responds with whether this request started a rotation. Fails if the node
+/// Rotates the WireGuard keys, and returns whether this call started a rotation. Fails if the node
 /// has no encrypted network.
-async fn rekey(daemon: &Daemon) -> Result<Value, ApiError> {
+pub async fn rekey(daemon: &Daemon) -> Result<bool, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
     if !network.tunnel().borrow().up {
         return Err(errors::error(503, "this node has no encrypted network"));
     }
     let begun = network.rotate_keys().await;
-    let begun = begun.map_err(|error| errors::error(503, chain(&error)))?;
-    Ok(json!({"begun": begun}))
+    begun.map_err(|error| errors::error(503, chain(&error)))
 }
 
 /// Subscribes to the observed flows, until the receiver is dropped.
@@ -399,7 +380,7 @@ async fn alerts(daemon: &Daemon) -> Fallible<alerts::core::status::AlertStatus> 
     }
 }
 
-async fn test_alert(daemon: &Daemon) -> Result<AlertTest, ApiError> {
+pub async fn test_alert(daemon: &Daemon) -> Result<AlertTest, ApiError> {
     let channels = daemon.channels();
     let manager = channels
         .as_ref()

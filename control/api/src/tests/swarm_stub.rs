@@ -559,8 +559,4 @@ impl NodeDaemon for DaemonStub {
             message: "page not found".to_string(),
         })
     }
-
-    async fn handle_post(&self, _path: &str) -> Option<Result<serde_json::Value, ApiError>> {
-        None
-    }
 }
