@@ -56,8 +56,7 @@ pub struct Rewriter {
 /// A log line from the Engine.
 struct Line<'a> {
     stream: u8,
-    /// 0 if the line has no timestamp.
-    at: Timestamp,
+    at: Option<Timestamp>,
     /// The timestamp as the Engine wrote it, including the trailing space.
     time: &'a [u8],
     /// The details and the text.
@@ -67,8 +66,8 @@ struct Line<'a> {
 /// The read position in a log, by line timestamps.
 #[derive(Default)]
 struct Cursor {
-    /// The latest timestamp; 0 before the first line.
-    at: Timestamp,
+    /// The latest timestamp.
+    at: Option<Timestamp>,
     /// The number of lines read with that timestamp.
     lines: usize,
     /// How many of them the Engine is about to repeat.
@@ -77,14 +76,18 @@ struct Cursor {
 
 impl Cursor {
     /// Advances the cursor, and returns whether the line with this timestamp was not read before.
-    fn is_new(&mut self, at: Timestamp) -> bool {
+    fn is_new(&mut self, at: Option<Timestamp>) -> bool {
+        let is_far_back = self
+            .at
+            .zip(at)
+            .is_some_and(|(latest, at)| latest - at > MAX_REORDERING);
         if at == self.at && self.repeated > 0 {
             self.repeated -= 1;
             return false;
         }
         if at == self.at {
             self.lines += 1;
-        } else if at > self.at || at > 0 && self.at - at > MAX_REORDERING {
+        } else if at > self.at || is_far_back {
             *self = Cursor {
                 at,
                 lines: 1,
@@ -106,7 +109,7 @@ impl Rewriter {
 
     /// Sets the start time, so that a resumed log skips lines from before `at`.
     pub fn start_at(&mut self, at: Timestamp) {
-        self.cursor.at = at;
+        self.cursor.at = Some(at);
     }
 
     /// Buffers a chunk, and returns the output for the lines that are now complete.
@@ -150,8 +153,8 @@ impl Rewriter {
     pub fn resume(&mut self) -> Option<String> {
         self.buffer.clear();
         self.cursor.repeated = self.cursor.lines;
-        let at = self.cursor.at;
-        (at > 0).then(|| format!("{}.{:09}", at / 1_000_000_000, at % 1_000_000_000))
+        let at = self.cursor.at?;
+        Some(format!("{}.{:09}", at / 1_000_000_000, at % 1_000_000_000))
     }
 }
 
@@ -182,13 +185,15 @@ impl LogFormat {
         } else {
             None
         };
-        let (at, time, rest) = match at {
-            Some(at) => (at, time, rest),
-            None => (0, &[][..], line),
+        let (time, rest) = if at.is_some() {
+            (time, rest)
+        } else {
+            (&[][..], line)
         };
         Line {
             stream,
-            at,
+            // The Engine cannot resume a log at a time before 1970.
+            at: at.filter(|at| *at > 0),
             time,
             rest,
         }
