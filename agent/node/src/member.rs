@@ -108,7 +108,6 @@ impl Member {
         let engine = &context.engine;
         let desired = channels.desired.subscribe();
         let network = channels.network.subscribe();
-        let manager = channels.manager.subscribe();
         let is_new = desired.borrow().items.is_empty();
         // These two tasks end by themselves, because some of their steps must not be cut short.
         self.tasks.spawn(reconciler::run(reconciler::Setup {
@@ -164,7 +163,7 @@ impl Member {
         self.spawn(condition::run(
             channels.reporter(),
             channels.description.subscribe(),
-            manager.clone(),
+            channels.manager.subscribe(),
             network.clone(),
         ));
         self.spawn(local_networks::run(channels.reporter()));
@@ -187,6 +186,12 @@ impl Member {
         self.spawn(manager_discovery::run(manager_discovery::Channels::new(
             &channels,
         )));
+        self.spawn_cluster_services(context, &channels);
+    }
+
+    /// Starts the metrics endpoint, the ACME client, the alerts and the dashboard.
+    fn spawn_cluster_services(&mut self, context: &AgentContext, channels: &MemberChannels) {
+        let manager = channels.manager.subscribe();
         let reporter = channels.reporter();
         self.spawn(metrics::run(
             context.host_context(),
