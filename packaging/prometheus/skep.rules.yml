@@ -145,4 +145,4 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Another node holds the floating IP {{ $labels.address }} now"
-          description: "'skep ingress ls' says which, and why."
+          description: "'skep floating-ip ls' says which, and why."

@@ -1,11 +1,14 @@
-//! Defines the subcommands of `skep` and their help texts. The options of `skep agent` are in
-//! `agent/host/src/options.rs`. The options of `skep ingress`, `swarm` and `upgrade` are in `commands/`.
-//! `commands/tables.rs` prints the tables.
+//! Defines the top-level subcommands of `skep`, and parses the command line. Each command's options are in
+//! its file in `commands/`, and those of `skep agent` in `agent/host/src/options.rs`. `commands/help.rs` has
+//! the groups and examples of `--help`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use anyhow::{bail, ensure};
+use clap::error::ErrorKind;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use skep_client::endpoint::{Endpoint, HostOptions};
 use skep_host::config::ConfigFile;
 use skep_host::logging::LogOptions;
 use skep_host::options;
@@ -18,9 +21,11 @@ pub mod cron;
 pub mod dashboard;
 pub mod dns;
 pub mod explain;
+pub mod floating_ip;
 pub mod flows;
 pub mod forward;
 pub mod gateway;
+mod help;
 pub mod ingress;
 pub mod licences;
 pub mod man_pages;
@@ -34,8 +39,11 @@ pub mod stats;
 pub mod status;
 pub mod swarm;
 mod tables;
+#[cfg(test)]
+mod tests;
 mod token;
 pub mod upgrade;
+pub mod version;
 pub mod volume;
 
 use skep_client::output::Output;
@@ -44,6 +52,8 @@ use skep_client::output::Output;
 #[derive(Debug, Parser)]
 #[command(name = "skep", version, about)]
 pub struct Cli {
+    #[command(flatten)]
+    host: HostOptions,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -85,7 +95,7 @@ pub enum Command {
         #[command(flatten)]
         agent: options::Options,
     },
-    /// Let plain docker commands reach Skep, without DOCKER_HOST (as root)
+    /// Let docker commands reach Skep without DOCKER_HOST (as root)
     DockerSocket {
         #[command(subcommand)]
         command: DockerSocketCommand,
@@ -94,16 +104,16 @@ pub enum Command {
     Status(status::Options),
     /// Say why a task waits or failed, and what a service lacks
     Explain(explain::Options),
-    /// List the containers of the swarm's tasks on all nodes (docker ps lists those of one node)
+    /// List the containers of tasks on all nodes
     Ps(ps::Options),
-    /// Show CPU, memory and traffic of the swarm's tasks on all nodes (docker stats shows those of one node)
+    /// Show CPU, memory and traffic of tasks on all nodes
     Stats(stats::Options),
-    /// List, move, back up and restore the volumes of all nodes (docker volume covers one node)
+    /// List, move, back up and restore the volumes of all nodes
     Volume {
         #[command(subcommand)]
         command: volume::VolumeCommand,
     },
-    /// Write a stack file from the running services (docker stack has the other commands)
+    /// Write a stack file from the running services
     Stack {
         #[command(subcommand)]
         command: stack::StackCommand,
@@ -112,11 +122,11 @@ pub enum Command {
     Flows(flows::Options),
     /// Forward local ports to a task on any node
     Forward(forward::Options),
-    /// Check this node for problems that stop or slow it, and suggest fixes (as root)
+    /// Check this host for problems, and suggest fixes (as root)
     Doctor(skep_doctor::Options),
-    /// Show the agent's settings and where each comes from, and check the configuration file
+    /// Show the agent's settings, and check the configuration file
     Config(Output),
-    /// List the third-party components of this program, with their licences and sources
+    /// List third-party components with their licences and sources
     Licences(Output),
     /// Write man pages and completions for a package
     #[command(hide = true)]
@@ -134,17 +144,16 @@ pub enum Command {
         #[command(subcommand)]
         command: network_test::TestCommand,
     },
-    /// Settings of the swarm that the docker CLI has no option for
+    /// Manage swarm settings that the docker CLI has no option for
     Swarm {
         #[command(subcommand)]
         command: swarm::SwarmCommand,
     },
-    /// Save the swarm to an encrypted file: services, networks, secrets, configs and nodes, but not the data
-    /// of volumes
+    /// Save the swarm's state (not its volumes) to an encrypted file
     Backup(backup::Options),
     /// Restore a swarm from a backup, with this host as its only manager
     Restore(restore::Options),
-    /// Migrate a swarm from Docker's Swarm mode to Skep, even from the files of a dead swarm
+    /// Migrate a running or a dead swarm from Docker's Swarm mode
     Migrate {
         #[command(subcommand)]
         command: skep_migrate::engine::MigrateCommand,
@@ -154,50 +163,79 @@ pub enum Command {
         #[command(subcommand)]
         command: upgrade::UpgradeCommand,
     },
-    /// Route HTTP and HTTPS on every node, configured by service labels
+    /// Route HTTP and HTTPS to services by their labels
     Gateway {
         #[command(subcommand)]
         command: gateway::GatewayCommand,
     },
-    /// Services that run on a schedule (label skep.cron.schedule)
+    /// Manage services that run on a schedule (label skep.cron.schedule)
     Cron {
         #[command(subcommand)]
         command: cron::CronCommand,
     },
-    /// Show or set where Prometheus metrics of all nodes and services are served
+    /// Show or set where Prometheus metrics are served
     Metrics(metrics::Options),
     /// Serve DNS names of services to clients outside the swarm
     Dns {
         #[command(subcommand)]
         command: dns::DnsCommand,
     },
-    /// Send alerts to a webhook (Slack, Mattermost, your own) when something is wrong in the swarm
+    /// Send alerts to a webhook, such as Slack or Mattermost
     Alert {
         #[command(subcommand)]
         command: alert::AlertCommand,
     },
-    /// Print a link to the dashboard, which shows the swarm in a browser
+    /// Print a link to the web dashboard
     Ui(dashboard::Options),
-    /// Manage floating IPs, which fail over to another node when their node dies
+    /// Manage floating IPs, which move when their node dies
+    FloatingIp {
+        #[command(subcommand)]
+        command: floating_ip::FloatingIpCommand,
+    },
+    /// Show the versions of this program, the agent and its Docker Engine
+    Version,
+    /// Choose which clients may connect to published ports
     Ingress {
         #[command(subcommand)]
         command: ingress::IngressCommand,
     },
 }
 
+/// The definition of the command line, with the groups and examples of `--help`.
+pub fn command() -> clap::Command {
+    help::decorate(Cli::command())
+}
+
 /// Parses the command line. Missing options come from the environment, the configuration file, or a default.
 ///
 /// # Errors
-/// The command is `agent` and the configuration file is invalid. The agent's helper processes and all other
-/// commands fall back to the defaults.
+/// The command is one of Docker's, or cannot use the selected host. Or the command is `agent` and the
+/// configuration file is invalid: all other commands then fall back to the defaults.
 pub fn parse() -> anyhow::Result<Cli> {
     let file = ConfigFile::read();
-    let command = match &file {
-        Ok(file) => file.apply_defaults(Cli::command()),
-        Err(_) => Cli::command(),
+    let mut command = match &file {
+        Ok(file) => file.apply_defaults(command()),
+        Err(_) => command(),
     };
-    let matches = command.get_matches();
+    let matches = match command.try_get_matches_from_mut(std::env::args_os()) {
+        Ok(matches) => matches,
+        Err(error) => {
+            let is_unknown = matches!(
+                error.kind(),
+                ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument
+            );
+            let words = std::env::args_os().skip(1);
+            let words: Vec<String> = words.map(|word| word.to_string_lossy().into_owned()).collect();
+            match help::docker_command(&words).filter(|_| is_unknown) {
+                Some(docker) => {
+                    bail!("use '{docker}': the docker CLI manages the swarm, and skep adds what it lacks")
+                }
+                None => error.exit(),
+            }
+        }
+    };
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    select_host(&cli, is_hidden(&command, &matches))?;
     match (&mut cli.command, file) {
         (Command::Agent(options), file) => {
             let agent = matches.subcommand_matches("agent");
@@ -212,6 +250,44 @@ pub fn parse() -> anyhow::Result<Cli> {
         _ => {}
     }
     Ok(cli)
+}
+
+fn is_hidden(command: &clap::Command, matches: &ArgMatches) -> bool {
+    let chosen = matches.subcommand();
+    let chosen = chosen.and_then(|(name, matches)| Some((command.find_subcommand(name)?, matches)));
+    chosen.is_some_and(|(command, matches)| command.is_hide_set() || is_hidden(command, matches))
+}
+
+/// Selects the agent for all requests. Commands that work on this host's files or services refuse a remote
+/// one. The agent and the hidden commands are started by programs, and ignore Docker's contexts.
+fn select_host(cli: &Cli, is_hidden: bool) -> anyhow::Result<()> {
+    if is_hidden || matches!(cli.command, Command::Agent(_)) {
+        ensure!(
+            cli.host.host.is_none() && cli.host.context.is_none(),
+            "this command works only on this host: omit --host and --context"
+        );
+        return Ok(());
+    }
+    cli.host.clone().select();
+    let is_local = matches!(
+        cli.command,
+        Command::Config(_)
+            | Command::DockerSocket { .. }
+            | Command::Doctor(_)
+            | Command::Migrate { .. }
+            | Command::Volume {
+                command: volume::VolumeCommand::Unpack(_)
+            }
+    );
+    if is_local {
+        let endpoint = Endpoint::current()?;
+        ensure!(
+            !endpoint.is_remote(),
+            "this command works only on the host where it runs, but {endpoint} is selected. Run it there, or select this host with 'skep -H unix://{}'",
+            options::DEFAULT_SOCKET
+        );
+    }
+    Ok(())
 }
 
 #[derive(Debug, Subcommand)]

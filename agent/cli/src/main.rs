@@ -13,9 +13,9 @@ use skep_node::{daemon, socket_relay};
 
 use crate::commands::gateway::{self, GatewayCommand};
 use crate::commands::{
-    Command, DockerSocketCommand, alert, backup, config, cron, dashboard, dns, explain, flows, forward,
-    ingress, licences, man_pages, metrics, net, network_test, parse, ps, restore, stack, stats, status,
-    swarm, upgrade, volume,
+    Command, DockerSocketCommand, alert, backup, config, cron, dashboard, dns, explain, floating_ip, flows,
+    forward, ingress, licences, man_pages, metrics, net, network_test, parse, ps, restore, stack, stats,
+    status, swarm, upgrade, version, volume,
 };
 
 /// The C library's allocator took a tenth of the gateway's CPU time, and a quarter of a busy leader's.
@@ -80,7 +80,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Manuals { share } => {
             // Every package is made with this command, and must contain an agent that can start.
             skep_ebpf_loader::check_programs()?;
-            man_pages::run(&share)
+            man_pages::run(&commands::command(), &share)
         }
         Command::Net { command } => runtime.block_on(net(command)),
         Command::Test { command } => runtime.block_on(network_test::run(command)),
@@ -105,6 +105,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Forward(options) => runtime.block_on(forward::run(options)),
         Command::Alert { command } => runtime.block_on(alert::run(command)),
         Command::Ui(options) => runtime.block_on(dashboard::run(options)),
+        Command::FloatingIp { command } => runtime.block_on(floating_ip::run(command)),
+        Command::Version => runtime.block_on(version::run()),
         Command::Ingress { command } => runtime.block_on(ingress::run(command)),
     }
 }

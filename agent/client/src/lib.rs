@@ -1,33 +1,43 @@
 //! The client for the agent's socket, which serves both the Docker API and Skep's own endpoints
-//! (`/skep/...`). The socket's path comes from `DOCKER_HOST`, or else from the configuration file. If the
-//! agent rejects a request, the error contains the agent's message.
+//! (`/skep/...`). `endpoint.rs` finds the agent, which may be on another host. If the agent rejects a
+//! request, the error contains the agent's message.
 
+pub mod endpoint;
 pub mod json;
 pub mod output;
 pub mod prompt;
 pub mod restore;
+pub mod ssh;
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
+use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use skep_common::http::send_request;
+use skep_common::http::open;
 use skep_host::config::ConfigFile;
-use skep_host::options::DEFAULT_SOCKET;
 use tokio::net::UnixStream;
+use tokio::process::Command;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
+
+use crate::endpoint::Endpoint;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+
+type Connection = SendRequest<Full<Bytes>>;
+
+/// The last SSH connection, kept for the next request. Commands poll, and each login is slow and may prompt.
+static IDLE: Mutex<Option<Connection>> = Mutex::const_new(None);
 
 pub async fn get<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
     decode(&get_bytes(path).await?)
@@ -69,27 +79,10 @@ pub fn decode<T: DeserializeOwned>(body: &[u8]) -> anyhow::Result<T> {
     serde_json::from_slice(body).context("read the agent's answer")
 }
 
-fn agent_socket() -> anyhow::Result<PathBuf> {
-    let configured = ConfigFile::read().ok().and_then(|file| file.socket());
-    resolve_socket(std::env::var("DOCKER_HOST").ok().as_deref(), configured)
-}
-
 /// Percent-encodes a path segment.
 pub fn escape(segment: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
     utf8_percent_encode(segment, ESCAPED).to_string()
-}
-
-fn resolve_socket(docker_host: Option<&str>, configured: Option<PathBuf>) -> anyhow::Result<PathBuf> {
-    match docker_host {
-        None | Some("") => Ok(configured.unwrap_or_else(|| PathBuf::from(DEFAULT_SOCKET))),
-        Some(host) => match host.strip_prefix("unix://") {
-            Some(path) => Ok(PathBuf::from(path)),
-            None => bail!(
-                "DOCKER_HOST is {host}: skep asks the agent of this machine; use unix://{DEFAULT_SOCKET}"
-            ),
-        },
-    }
 }
 
 /// The non-empty lines of a streaming response.
@@ -123,20 +116,20 @@ impl Lines {
 
 /// Opens a streaming response.
 pub async fn follow(path: &str) -> anyhow::Result<Lines> {
-    let socket = agent_socket()?;
+    let endpoint = Endpoint::current()?;
     let result = timeout(
         REQUEST_TIMEOUT,
-        send(&socket, build_request(Method::GET, path, Bytes::new())?),
+        send(&endpoint, build_request(Method::GET, path, Bytes::new())?),
     )
     .await;
-    let response = result.with_context(|| timeout_message(&socket))??;
+    let response = result.with_context(|| timeout_message(&endpoint))??;
     match response.status() {
         status if status.is_success() => Ok(Lines {
             body: response.into_body(),
             buffer: BytesMut::new(),
         }),
-        _ => match read_response(&socket, path, response).await {
-            Ok(_) => bail!("{} answers without lines", socket.display()),
+        _ => match read_response(&endpoint, path, response).await {
+            Ok(_) => bail!("{endpoint} answers without lines"),
             Err(refusal) => Err(refusal),
         },
     }
@@ -145,17 +138,17 @@ pub async fn follow(path: &str) -> anyhow::Result<Lines> {
 /// Upgrades a request to a raw connection into the swarm. Returns a description of the target, and the
 /// connection.
 pub async fn upgrade(path: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> {
-    let socket = agent_socket()?;
+    let endpoint = Endpoint::current()?;
     let request = Request::get(path)
         .header("Host", "skep")
         .header("Connection", "Upgrade")
         .header("Upgrade", "tcp")
         .body(Full::default())?;
-    let result = timeout(REQUEST_TIMEOUT, send(&socket, request)).await;
-    let response = result.with_context(|| timeout_message(&socket))??;
+    let result = timeout(REQUEST_TIMEOUT, send(&endpoint, request)).await;
+    let response = result.with_context(|| timeout_message(&endpoint))??;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        read_response(&socket, path, response).await?;
-        bail!("{} answers without a connection", socket.display());
+        read_response(&endpoint, path, response).await?;
+        bail!("{endpoint} answers without a connection");
     }
     let task = response.headers().get("Skep-Task");
     let task = task.and_then(|task| task.to_str().ok()).unwrap_or_default();
@@ -173,50 +166,72 @@ fn build_request(method: Method, path: &str, body: Bytes) -> anyhow::Result<Requ
 }
 
 async fn call(request: Request<Full<Bytes>>, limit: Duration) -> anyhow::Result<Bytes> {
-    let socket = agent_socket()?;
+    let endpoint = Endpoint::current()?;
     let path = request.uri().to_string();
-    let exchange = async { read_response(&socket, &path, send(&socket, request).await?).await };
+    let exchange = async {
+        let mut connection = connect(&endpoint).await?;
+        let response = connection.send_request(request).await;
+        let response = response.with_context(|| disconnected_message(&endpoint))?;
+        let body = read_response(&endpoint, &path, response).await;
+        if endpoint.is_remote() {
+            *IDLE.lock().await = Some(connection);
+        }
+        body
+    };
     timeout(limit, exchange)
         .await
-        .with_context(|| timeout_message(&socket))?
+        .with_context(|| timeout_message(&endpoint))?
 }
 
-async fn send(socket: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
+async fn send(endpoint: &Endpoint, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
+    let response = connect(endpoint).await?.send_request(request).await;
+    response.with_context(|| disconnected_message(endpoint))
+}
+
+async fn connect(endpoint: &Endpoint) -> anyhow::Result<Connection> {
+    let idle = IDLE.lock().await.take();
+    if let Some(mut connection) = idle
+        && connection.ready().await.is_ok()
+    {
+        return Ok(connection);
+    }
     let connect_context = || match ConfigFile::read() {
-        Ok(_) => format!(
-            "connect to the agent at {} (is skep agent running?)",
-            socket.display()
-        ),
+        Ok(_) => format!("connect to the agent at {endpoint} (is skep agent running?)"),
         Err(error) => format!("the agent is not running, and cannot start: {error:#}"),
     };
-    let stream = UnixStream::connect(socket).await.with_context(connect_context)?;
-    send_request(stream, request)
-        .await
-        .with_context(|| disconnected_message(socket))
+    let stream = match endpoint {
+        Endpoint::Unix(path) => UnixStream::connect(path).await.with_context(connect_context)?,
+        Endpoint::Ssh(target) => target.connect(Command::new("ssh"))?,
+    };
+    open(stream).await.with_context(|| disconnected_message(endpoint))
 }
 
-fn disconnected_message(socket: &Path) -> String {
-    format!("the agent at {} ended before it had answered", socket.display())
+fn disconnected_message(endpoint: &Endpoint) -> String {
+    match endpoint {
+        Endpoint::Unix(_) => format!("the agent at {endpoint} ended before it had answered"),
+        Endpoint::Ssh(_) => format!("the connection to {endpoint} failed (does 'docker info' work there?)"),
+    }
 }
 
-fn timeout_message(socket: &Path) -> String {
-    format!("the agent at {} did not answer", socket.display())
+fn timeout_message(endpoint: &Endpoint) -> String {
+    format!("the agent at {endpoint} did not answer")
 }
 
 /// Reads the whole response body, or returns the agent's error.
-async fn read_response(socket: &Path, path: &str, response: Response<Incoming>) -> anyhow::Result<Bytes> {
+async fn read_response(
+    endpoint: &Endpoint,
+    path: &str,
+    response: Response<Incoming>,
+) -> anyhow::Result<Bytes> {
     let status = response.status();
     let body = response.into_body().collect().await;
-    let body = body.with_context(|| disconnected_message(socket))?.to_bytes();
+    let body = body.with_context(|| disconnected_message(endpoint))?.to_bytes();
     if status.is_success() {
         return Ok(body);
     }
     match error_message(&body) {
         Some(message) => bail!(message),
-        None => bail!(
-            "{} answers {status} to {path}: is it Skep's socket?",
-            socket.display()
-        ),
+        None => bail!("{endpoint} answers {status} to {path}: is it Skep's socket?"),
     }
 }
 
@@ -238,26 +253,6 @@ fn error_message(body: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn docker_host_is_followed() {
-        let configured = || Some(PathBuf::from("/run/y.sock"));
-        assert_eq!(resolve_socket(None, None).unwrap(), PathBuf::from(DEFAULT_SOCKET));
-        assert_eq!(
-            resolve_socket(None, configured()).unwrap(),
-            PathBuf::from("/run/y.sock")
-        );
-        assert_eq!(
-            resolve_socket(Some("unix:///run/x.sock"), configured()).unwrap(),
-            PathBuf::from("/run/x.sock")
-        );
-        assert!(
-            resolve_socket(Some("tcp://10.0.0.1:2375"), None)
-                .unwrap_err()
-                .to_string()
-                .contains("tcp://10.0.0.1:2375")
-        );
-    }
 
     #[test]
     fn refusals_are_told_without_their_code() {

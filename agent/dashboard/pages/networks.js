@@ -40,7 +40,7 @@ export function Ingress() {
       ${
         addresses.length > 0
           ? html`<ul class="lines">${addresses.map(([address, one]) => html`<${Address} key=${address} address=${address} one=${one} />`)}</ul>`
-          : html`<p class="quiet">Clients use the nodes' own addresses. An address that outlives nodes:</p><${Command} text="skep ingress address add ADDRESS/24" />`
+          : html`<p class="quiet">Clients use the nodes' own addresses. An address that outlives nodes:</p><${Command} text="skep floating-ip add ADDRESS/24" />`
       }
     </section>
     <section><h2>Ports</h2>

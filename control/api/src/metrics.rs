@@ -13,6 +13,14 @@ use crate::Api;
 use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::swarm::set_labels;
 
+/// The TCP ports that Skep itself listens on by default.
+const OWN_PORTS: [(u16, &str); 4] = [
+    (53, "DNS"),
+    (2377, "the managers"),
+    (2378, "the dashboard"),
+    (7947, "volume transfers"),
+];
+
 /// Responds with the settings that the nodes are about to apply.
 pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
     let SetMetrics {
@@ -27,6 +35,10 @@ pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
         parse_allowed(text).map_err(bad_request)?;
     }
     if let Some(address) = address {
+        if let Some((port, purpose)) = OWN_PORTS.iter().find(|(port, _)| *port == address.port()) {
+            let text = format!("Skep uses port {port} for {purpose}: choose another one with --listen");
+            return Err(api_error(StatusCode::CONFLICT, text));
+        }
         let (_, state) = api.fresh_state().await?;
         if let Some(service) = service_publishing(&state, address.port()) {
             let port = address.port();

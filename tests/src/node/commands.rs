@@ -54,7 +54,10 @@ impl Node {
     pub fn skep_command(&self, arguments: &[&str]) -> Result<Command> {
         let binary = self.settings.agent.as_ref().context("no agent here")?;
         let mut command = self.space()?.command(binary);
-        command.args(arguments).env_remove("DOCKER_HOST");
+        command
+            .args(arguments)
+            .env_remove("DOCKER_HOST")
+            .env("DOCKER_CONTEXT", "default");
         Ok(command)
     }
 

@@ -69,7 +69,7 @@ fn each_alert_has_its_cause(cluster: &Cluster) -> Result<()> {
     let first = parts.first;
     first.skep(&["metrics", "on"])?;
     let gateway = first.start_skep(&["gateway", "on"])?;
-    first.skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
+    first.skep(&["floating-ip", "add", &format!("{ADDRESS}/24")])?;
     faults::healthy_services(first)?;
     let processors = faults::fake_cpu_stats(first)?;
     gateway.output()?;

@@ -60,7 +60,7 @@ impl Services {
             "/services/create",
             services.spec(API, json!({"Replicated": {"Replicas": 2}})),
         )?;
-        manager.skep(&["ingress", "address", "add", &format!("{FLOATING_IP}/24")])?;
+        manager.skep(&["floating-ip", "add", &format!("{FLOATING_IP}/24")])?;
         Ok(services)
     }
 

@@ -99,7 +99,7 @@ fn only_clients_that_are_allowed_connect(fixture: &Fixture) -> Result<()> {
     let shown = manager.skep(&["ingress", "allow"])?;
     ensure!(shown.contains("fenced") && shown.contains(OTHER), "{shown}");
     ports_of_the_host_are_limited(fixture, &own)?;
-    manager.skep(&["ingress", "allow", "--all"])?;
+    manager.skep(&["ingress", "allow", "all"])?;
     expect(
         fixture,
         first,

@@ -121,7 +121,7 @@ fn a_holder_that_runs_tasks_is_killed(stage: &Fixture) -> Result<()> {
 /// The leader holds one address, a worker the other; neither runs a task.
 fn the_leader_and_another_holder_are_killed_at_once(fixture: &Fixture) -> Result<()> {
     let leader = fixture.leader()?;
-    leader.skep(&["ingress", "address", "add", &format!("{SECOND_ADDRESS}/24")])?;
+    leader.skep(&["floating-ip", "add", &format!("{SECOND_ADDRESS}/24")])?;
     fixture.move_address(ADDRESS, leader)?;
     fixture.move_address(SECOND_ADDRESS, fixture.node(4))?;
     let elsewhere = format!("node.hostname!={}", leader.name());
@@ -156,7 +156,7 @@ fn the_leader_and_another_holder_are_killed_at_once(fixture: &Fixture) -> Result
     fixture.remove(&["away"])?;
     fixture
         .leader()?
-        .skep(&["ingress", "address", "rm", SECOND_ADDRESS])
+        .skep(&["floating-ip", "rm", SECOND_ADDRESS])
         .map(drop)
 }
 

@@ -33,7 +33,7 @@ pub struct Fixture {
     pub watcher: ArpWatcher,
 }
 
-/// One entry of `skep ingress ls -o json`.
+/// One entry of `skep floating-ip ls -o json`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Entry {
     pub address: String,
@@ -90,7 +90,7 @@ impl Fixture {
     /// Moves the address and waits until everybody knows.
     pub fn move_address(&self, address: &str, to: &Node) -> Result<()> {
         let asked = self.leader()?;
-        asked.skep(&["ingress", "move", address, to.name()])?;
+        asked.skep(&["floating-ip", "move", address, "--to", to.name()])?;
         self.wait_for_agreement(address, to.number())
     }
 
@@ -206,7 +206,7 @@ impl Fixture {
         }
         self.revive()?;
         let manager = self.leader()?;
-        manager.skep(&["ingress", "allow", "--all"])?;
+        manager.skep(&["ingress", "allow", "all"])?;
         // This fails if there is no zone.
         manager.skep_output(&["dns", "zone", "rm", super::dns_zones::ZONE])?;
         let services = manager.docker_ok(&["service", "ls", "--format", "{{.Name}}"])?;
@@ -214,12 +214,12 @@ impl Fixture {
         if !services.is_empty() {
             self.remove(&services)?;
         }
-        let text = manager.skep(&["ingress", "ls", "-o", "json"])?;
+        let text = manager.skep(&["floating-ip", "ls", "-o", "json"])?;
         let entries: Vec<Entry> = serde_json::from_str(&text).with_context(|| text.clone())?;
         for entry in entries {
             let address = entry.address.split('/').next().unwrap_or_default();
             if address != ADDRESS {
-                manager.skep(&["ingress", "address", "rm", address])?;
+                manager.skep(&["floating-ip", "rm", address])?;
             }
         }
         let last = self.cluster.nodes.last().context("no node")?;
@@ -262,7 +262,7 @@ impl Fixture {
 
 /// Returns the address's entry as the node `asked` reports it.
 pub fn entry(asked: &Node, address: &str) -> Result<Entry> {
-    let text = asked.skep(&["ingress", "ls", "-o", "json"])?;
+    let text = asked.skep(&["floating-ip", "ls", "-o", "json"])?;
     let entries: Vec<Entry> = serde_json::from_str(&text).with_context(|| text.clone())?;
     let found = entries
         .into_iter()
@@ -277,7 +277,7 @@ pub fn after(unix_ms: u128, killed: u128) -> String {
 
 fn an_address_is_held_and_answers(stage: &Fixture) -> Result<()> {
     let node = stage.node(1);
-    node.skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
+    node.skep(&["floating-ip", "add", &format!("{ADDRESS}/24")])?;
     let (entry, took) = until("a holder", DEFAULT_TIMEOUT, || {
         let entry = entry(node, ADDRESS)?;
         Ok(entry.holder.is_some().then_some(entry))
@@ -321,7 +321,7 @@ fn an_address_is_held_and_answers(stage: &Fixture) -> Result<()> {
 
 fn an_address_that_cannot_be_is_refused(fixture: &Fixture) -> Result<()> {
     let node = fixture.node(2);
-    let add = ["ingress", "address", "add"];
+    let add = ["floating-ip", "add"];
     for (address, word) in [
         ("192.168.50.100/24", "exists"),
         ("192.168.50.101", "prefix"),
@@ -331,11 +331,11 @@ fn an_address_that_cannot_be_is_refused(fixture: &Fixture) -> Result<()> {
         ensure!(error.contains(word), "{address}: {error}");
     }
     let error = node
-        .skep_output(&["ingress", "move", ADDRESS, "node9"])?
+        .skep_output(&["floating-ip", "move", ADDRESS, "--to", "node9"])?
         .refused()?;
     ensure!(error.contains("node9"), "{error}");
     ensure!(
-        node.skep_output(&["ingress", "address", "rm", "192.168.50.199"])?
+        node.skep_output(&["floating-ip", "rm", "192.168.50.199"])?
             .refused()?
             .contains("not found")
     );

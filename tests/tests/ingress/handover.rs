@@ -1,5 +1,5 @@
 //! Tests that a planned move of a floating IP loses no packet or connection. The tests cause the move by
-//! running `skep ingress move`, stopping the holder's agent, or draining the holder.
+//! running `skep floating-ip move`, stopping the holder's agent, or draining the holder.
 
 use std::time::Duration;
 
@@ -72,7 +72,11 @@ fn a_move_loses_nothing(fixture: &Fixture) -> Result<()> {
     let from = fixture.active_node(fixture.node(1), ADDRESS)?;
     let to = fixture.other_than(&[from.number()])?;
     let manager = fixture.leader()?;
-    let change = || manager.skep(&["ingress", "move", ADDRESS, to.name()]).map(drop);
+    let change = || {
+        manager
+            .skep(&["floating-ip", "move", ADDRESS, "--to", to.name()])
+            .map(drop)
+    };
     let new = assert_lossless(fixture, from, PORT, change)?;
     ensure!(new.number() == to.number(), "{} holds it", new.name());
     let now = entry(to, ADDRESS)?;

@@ -40,7 +40,7 @@ const SECOND: &str = "192.168.50.111";
 
 fn add(stage: &Fixture, address: &str) -> Result<()> {
     let manager = stage.leader()?;
-    manager.skep(&["ingress", "address", "add", &format!("{address}/24")])?;
+    manager.skep(&["floating-ip", "add", &format!("{address}/24")])?;
     until("a holder", DEFAULT_TIMEOUT, || {
         stage.active_node(manager, address).map(Some)
     })?;
@@ -48,17 +48,14 @@ fn add(stage: &Fixture, address: &str) -> Result<()> {
 }
 
 fn remove(fixture: &Fixture, address: &str) -> Result<()> {
-    fixture
-        .leader()?
-        .skep(&["ingress", "address", "rm", address])
-        .map(drop)
+    fixture.leader()?.skep(&["floating-ip", "rm", address]).map(drop)
 }
 
 fn bad_labels_are_refused(fixture: &Fixture) -> Result<()> {
     let node = fixture.leader()?;
     for (label, words) in [
         ("skep.ingress.mode=fast", "expected mesh, dsr or local"),
-        ("skep.ingress.address=192.168.50.199", "skep ingress address add"),
+        ("skep.ingress.address=192.168.50.199", "skep floating-ip add"),
         ("skep.ingress.address=fast", "skep.ingress.address=fast"),
         ("skep.ingress.allow=10.0.0.0/8,lan", "'lan' is no network"),
     ] {
@@ -111,7 +108,7 @@ fn two_addresses_have_the_same_port_each_for_itself(fixture: &Fixture) -> Result
     }
     let error = fixture
         .leader()?
-        .skep_output(&["ingress", "address", "rm", FIRST])?
+        .skep_output(&["floating-ip", "rm", FIRST])?
         .refused()?;
     ensure!(error.contains("first"), "{error}");
     fixture.remove(&["first", "second"])?;

@@ -57,7 +57,7 @@ pub fn clean_up() {
 fn scale() -> Result<Scaled> {
     let stage = Fixture::build("scaling", 7, 1)?;
     let manager = stage.leader()?;
-    manager.skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
+    manager.skep(&["floating-ip", "add", &format!("{ADDRESS}/24")])?;
     let mut tasks = stage.create("web", 1, PORT, &[])?;
     let first = tasks.first().context("no task")?.node;
     let victim = stage.other_than(&[manager.number(), first])?;

@@ -35,7 +35,7 @@ const MAX_OVERLAP_MS: u128 = 3_000;
 fn both_nodes_agree_on_a_holder(fixture: &Fixture) -> Result<()> {
     fixture
         .node(1)
-        .skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
+        .skep(&["floating-ip", "add", &format!("{ADDRESS}/24")])?;
     fixture.wait_until_healthy()
 }
 

@@ -148,7 +148,7 @@ pub fn hairpin(fixture: &Fixture) -> Result<()> {
 pub fn floating_ip(fixture: &Fixture) -> Result<()> {
     const ADDRESS: &str = "192.168.50.100";
     let manager = fixture.cluster.node(1);
-    manager.skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
+    manager.skep(&["floating-ip", "add", &format!("{ADDRESS}/24")])?;
     from_client(
         fixture,
         &format!("get http://{ADDRESS}:{MESH_PORT}/"),

@@ -134,7 +134,7 @@ impl DualStack {
     /// The address's label turns IPv6 on for its service, although the default is off.
     fn dedicated_address(&self) -> Result<()> {
         self.skep(&format!(
-            "ingress address add {DEDICATED}/64 --nodes node.hostname==node2"
+            "floating-ip add {DEDICATED}/64 --nodes node.hostname==node2"
         ))?;
         let options = format!(
             "-p 8080:80 --label skep.ingress.address={DEDICATED} --label skep.ingress.allow={DEDICATED_CLIENT}"
@@ -153,13 +153,12 @@ impl DualStack {
 
     fn failover(&self) -> Result<()> {
         self.skep("ingress ipv6 on")?;
-        self.skep(&format!(
-            "ingress address add {SHARED}/64 --nodes node.role==worker"
-        ))?;
+        self.skep(&format!("floating-ip add {SHARED}/64 --nodes node.role==worker"))?;
         // Only an unsolicited advertisement can now change the client's neighbour entry.
         self.on_client("sysctl -qw net.ipv6.neigh.eth0.delay_first_probe_time=600")?;
         eventually("the move", || {
-            self.skep(&format!("ingress move {SHARED} node3")).map(drop)
+            self.skep(&format!("floating-ip move {SHARED} --to node3"))
+                .map(drop)
         })?;
         let target = format!("[{SHARED}]:8080");
         self.serves(&target, CLIENT)?;
@@ -180,7 +179,8 @@ impl DualStack {
         )?;
         bridged.start_agent()?;
         eventually("the move", || {
-            self.skep(&format!("ingress move {SHARED} node3")).map(drop)
+            self.skep(&format!("floating-ip move {SHARED} --to node3"))
+                .map(drop)
         })?;
         self.wait_for_holder(3)?;
 
@@ -194,7 +194,7 @@ impl DualStack {
     /// solicitations for it.
     fn wait_for_holder(&self, number: usize) -> Result<()> {
         eventually(&format!("node{number} as the only holder"), || {
-            let rows: Vec<Value> = serde_json::from_str(&self.skep("ingress ls -o json")?)?;
+            let rows: Vec<Value> = serde_json::from_str(&self.skep("floating-ip ls -o json")?)?;
             let name = self.0.node(number).name();
             ensure!(
                 rows.iter()

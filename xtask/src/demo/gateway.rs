@@ -71,7 +71,7 @@ fn enable_gateway(demo: &DemoRunner<'_>) -> Result<String> {
     let spread = ["--label-add", "skep.ingress.affinity=none", "skep-gateway"];
     demo.docker(node, &[&["service", "update", "--detach"], &spread[..]].concat())?;
     demo.skep(node, &["gateway", "ls"])?;
-    demo.skep(node, &["ingress", "address", "add", &format!("{FLOATING_IP}/24")])?;
+    demo.skep(node, &["floating-ip", "add", &format!("{FLOATING_IP}/24")])?;
     for node in &demo.cluster.nodes {
         let url = format!("http://{HOST}/");
         let (response, _) = until("a response", WAIT_TIMEOUT, || {
@@ -187,7 +187,7 @@ fn kill(demo: &DemoRunner<'_>) -> Result<String> {
     let victim = demo.cluster.node(3);
     demo.skep(
         demo.cluster.node(1),
-        &["ingress", "move", FLOATING_IP, victim.name()],
+        &["floating-ip", "move", FLOATING_IP, "--to", victim.name()],
     )?;
     let downloads = (0..SESSIONS).map(|_| start_download(demo));
     let downloads = downloads.collect::<Result<Vec<Child>>>()?;

@@ -40,22 +40,22 @@ pub fn run(demo: &DemoRunner<'_>) -> Result<()> {
 
 fn add_address(demo: &DemoRunner<'_>) -> Result<String> {
     let node = demo.cluster.node(1);
-    demo.skep(node, &["ingress", "address", "add", &format!("{FLOATING_IP}/24")])?;
+    demo.skep(node, &["floating-ip", "add", &format!("{FLOATING_IP}/24")])?;
     let (active, took) = until("an active node", WAIT_TIMEOUT, || {
         Ok(address_status(demo, node)?.active_node)
     })?;
-    demo.skep(node, &["ingress", "ls"])?;
+    demo.skep(node, &["floating-ip", "ls"])?;
     Ok(format!("{active} holds it after {:.1} s", took.as_secs_f64()))
 }
 
-/// The address's entry in the output of `skep ingress ls -o json`.
+/// The address's entry in the output of `skep floating-ip ls -o json`.
 struct AddressStatus {
     active_node: Option<String>,
     reason: String,
 }
 
 fn address_status(demo: &DemoRunner<'_>, node: &Node) -> Result<AddressStatus> {
-    let text = demo.skep_quiet(node, &["ingress", "ls", "-o", "json"])?;
+    let text = demo.skep_quiet(node, &["floating-ip", "ls", "-o", "json"])?;
     let list: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
     let wanted = FLOATING_IP.to_string();
     let mut entries = list.as_array().into_iter().flatten();
@@ -155,7 +155,13 @@ fn kill_active_node(demo: &DemoRunner<'_>) -> Result<String> {
     if active_node(demo, victim)?.number() != victim.number() {
         demo.skep(
             victim,
-            &["ingress", "move", &FLOATING_IP.to_string(), victim.name()],
+            &[
+                "floating-ip",
+                "move",
+                &FLOATING_IP.to_string(),
+                "--to",
+                victim.name(),
+            ],
         )?;
     }
     let other = other_than(demo, victim)?;
@@ -174,7 +180,7 @@ fn kill_active_node(demo: &DemoRunner<'_>) -> Result<String> {
     let doomed = sessions::start(demo, "doomed", SessionKind::Echo, (FLOATING_IP, DOOMED_PORT))?;
     let queries = sessions::start_queries(demo, target, demo.scale_duration(TRAFFIC_DURATION))?;
     thread::sleep(demo.scale_duration(KILL_DELAY));
-    demo.skep(victim, &["ingress", "ls"])?;
+    demo.skep(victim, &["floating-ip", "ls"])?;
     let pid = victim.space()?.init().pid;
     println!(
         "\n# kill -9 {pid}        (the first process of {}, and with it all others)",
@@ -189,7 +195,7 @@ fn kill_active_node(demo: &DemoRunner<'_>) -> Result<String> {
             .is_some_and(|name| name != victim.name());
         Ok(moved.then_some(now))
     })?;
-    demo.skep(other, &["ingress", "ls"])?;
+    demo.skep(other, &["floating-ip", "ls"])?;
     let results = queries.finish()?;
     sessions::print_header();
     let mut gaps = Vec::new();
@@ -247,14 +253,17 @@ fn move_address(demo: &DemoRunner<'_>) -> Result<String> {
     thread::sleep(demo.scale_duration(KILL_DELAY));
     // The command returns once that node holds the address.
     let begin = Instant::now();
-    demo.skep(node, &["ingress", "move", &FLOATING_IP.to_string(), to.name()])?;
+    demo.skep(
+        node,
+        &["floating-ip", "move", &FLOATING_IP.to_string(), "--to", to.name()],
+    )?;
     let took = begin.elapsed();
     ensure!(
         demo.is_smoke || address_status(demo, node)?.active_node.as_deref() == Some(to.name()),
         "{} does not hold the address",
         to.name()
     );
-    demo.skep(node, &["ingress", "ls"])?;
+    demo.skep(node, &["floating-ip", "ls"])?;
     println!();
     let results = queries.finish()?;
     sessions::print_query_results(&results);

@@ -22,8 +22,8 @@ const FILE_NAME_FORMAT: &str = "skep-%Y%m%d-%H%M%S.backup";
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// The file to write. With --keep: the folder for the backups
-    #[arg(required_unless_present = "show_key")]
+    /// The file to write, such as swarm.backup. With --keep: the folder for the backups
+    #[arg(required_unless_present = "show_key", value_parser = parse_destination)]
     file: Option<PathBuf>,
     /// Write a new file into the folder, and keep only the newest COUNT backups there
     #[arg(long, value_name = "COUNT")]
@@ -31,6 +31,16 @@ pub struct Options {
     /// Write no backup, but print the key that opens the backups of this swarm
     #[arg(long, conflicts_with_all = ["file", "keep"])]
     show_key: bool,
+}
+
+/// Refuses a bare word such as `ls`, which is more likely meant as a subcommand.
+fn parse_destination(text: &str) -> Result<PathBuf, String> {
+    if text.contains(['/', '.']) {
+        return Ok(text.into());
+    }
+    Err(format!(
+        "'skep backup' has no subcommands. To save the swarm under this name, write ./{text}. 'skep volume backups' lists the backups of volumes"
+    ))
 }
 
 /// # Errors
@@ -177,6 +187,12 @@ mod tests {
         left.sort();
         kept.sort();
         assert_eq!(left, kept);
+    }
+
+    #[test]
+    fn a_bare_word_is_no_destination() {
+        assert!(parse_destination("ls").is_err());
+        assert!(parse_destination("./ls").is_ok() && parse_destination("swarm.backup").is_ok());
     }
 
     #[test]

@@ -29,6 +29,7 @@ mod preview;
 mod routes;
 mod service;
 mod stats;
+mod status;
 
 const NAME: &str = "skep-gateway";
 /// The API path that lists the gateway's tasks whose desired state is running.
@@ -52,6 +53,8 @@ pub enum GatewayCommand {
     On(OnOptions),
     /// Switch the gateway off. Its settings and middlewares are kept
     Off,
+    /// Show whether the gateway is on, its ports, and how many of its tasks run
+    Status(Output),
     /// Show the routes to services, and errors in their labels
     Ls(Output),
     /// Show the request rate, latency and error rate of this node's gateway
@@ -120,6 +123,7 @@ pub async fn run(command: GatewayCommand) -> anyhow::Result<()> {
     match command {
         GatewayCommand::On(options) => on(&options).await,
         GatewayCommand::Off => off().await,
+        GatewayCommand::Status(output) => status::show(&output, TASKS_PATH).await,
         GatewayCommand::Ls(output) => routes::list(&output).await,
         GatewayCommand::Stats(output) => stats::show(&output).await,
         GatewayCommand::Test(request) => routes::test(&request).await,

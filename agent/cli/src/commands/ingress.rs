@@ -1,149 +1,60 @@
-//! Implements `skep ingress` with its subcommands `ls`, `move`, `allow`, `ipv6` and `address`. Sets how long
-//! `move` waits for the target node to take over the floating IP. The table columns are in `tables.rs`.
+//! `skep ingress`: shows and sets which clients may connect to published ports.
 
-use std::time::Duration;
-
-use anyhow::{Context, bail};
 use clap::Subcommand;
-use serde::de::IgnoredAny;
-use skep_client::escape;
 use skep_client::output::Output;
-use skep_host::{say, say_error};
-use skep_model::api::ingress::{
-    AddAddress, AddressAdded, AddressInfo, AddressMoved, AddressStatus, AllowLists, IngressStatus,
-    Ipv6Status, MoveAddress, SetAllowList, SetIpv6,
-};
+use skep_model::api::ingress::{AllowLists, SetAllowList, SetIpv6};
 
 use super::tables;
 
-/// How long the target node may take to hold the address. It must first have been seen alive for a few
-/// seconds.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a cloud provider may take after that.
-const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const IPV6_ENDPOINT: &str = "/skep/ingress/ipv6";
+pub const IPV6_ENDPOINT: &str = "/skep/ingress/ipv6";
 
 #[derive(Debug, Subcommand)]
 pub enum IngressCommand {
-    /// Show who holds each address, since when and why
-    Ls(Output),
-    /// Move an address to another node and wait until that node holds it
-    Move {
-        address: String,
-        /// Id or name of the node
-        node: String,
-        /// Do not wait
-        #[arg(short, long)]
-        detach: bool,
-    },
     /// Show or set who may connect to published ports. A service's label skep.ingress.allow takes precedence
     Allow {
-        /// Networks or addresses of clients, e.g. 10.0.0.0/8 192.168.1.7 fd00::/8
-        #[arg(value_name = "NETWORK", conflicts_with = "all")]
+        /// Networks or addresses of clients, e.g. 10.0.0.0/8 192.168.1.7 fd00::/8; or 'all' to allow
+        /// everybody
+        #[arg(value_name = "NETWORK")]
         networks: Vec<String>,
-        /// Allow all clients
-        #[arg(long)]
-        all: bool,
         #[command(flatten)]
         output: Output,
     },
     /// Show or set whether published ports accept IPv6 clients. A service's label skep.ingress.ipv6 takes
     /// precedence
     Ipv6 {
-        /// The new default for all services. No task restarts
-        #[arg(value_parser = ["on", "off"])]
-        state: Option<String>,
+        #[command(subcommand)]
+        command: Option<Ipv6Command>,
         #[command(flatten)]
         output: Output,
-    },
-    /// Add, list and remove addresses
-    Address {
-        #[command(subcommand)]
-        command: AddressCommand,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub enum AddressCommand {
-    /// Add an address to the swarm. One node holds it, and another takes over when that node dies
-    Add {
-        /// With prefix length, e.g. 192.168.50.100/24 or 2001:db8::100/64
-        #[arg(value_name = "ADDRESS/PREFIX")]
-        address: String,
-        /// Interface that carries it on every node; by default the one in the same network, or else that of
-        /// the default route (public addresses) or of the data path
-        #[arg(long)]
-        interface: Option<String>,
-        /// Placement constraint that a node must meet to hold it, e.g. node.labels.edge==true; may be
-        /// repeated
-        #[arg(long, value_name = "CONSTRAINT")]
-        nodes: Vec<String>,
-    },
-    /// List the addresses, with who may hold them and which services ask for them
-    Ls(Output),
-    /// Remove addresses from the swarm
-    Rm {
-        #[arg(required = true)]
-        addresses: Vec<String>,
-    },
+pub enum Ipv6Command {
+    /// Accept IPv6 clients by default. No task restarts
+    On,
+    /// Accept only IPv4 clients by default. No task restarts
+    Off,
 }
 
 /// # Errors
 /// When the agent cannot be reached, or refuses.
 pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     match command {
-        IngressCommand::Ls(output) => output
-            .output
-            .print(fetch_floating_ips().await?.as_slice(), tables::ingress),
-        IngressCommand::Move {
-            address,
-            node,
-            detach,
-        } => move_to(&address, node, detach).await,
-        IngressCommand::Allow {
-            mut networks,
-            all,
-            output,
-        } => {
-            if all {
-                networks = vec!["all".to_string()];
-            }
-            let response = allow(&networks).await?;
-            output.output.print(&response, tables::allowed)
+        IngressCommand::Allow { networks, output } => {
+            output.output.print(&allow(&networks).await?, tables::allowed)
         }
-        IngressCommand::Ipv6 { state, output } => {
-            let response = match state {
-                Some(state) => {
-                    let enabled = state == "on";
+        IngressCommand::Ipv6 { command, output } => {
+            let response = match command {
+                Some(command) => {
+                    let enabled = matches!(command, Ipv6Command::On);
                     skep_client::post(IPV6_ENDPOINT, &SetIpv6 { enabled }).await?
                 }
                 None => skep_client::get(IPV6_ENDPOINT).await?,
             };
             output.output.print(&response, tables::ingress_ipv6)
         }
-        IngressCommand::Address { command } => match command {
-            AddressCommand::Add {
-                address,
-                interface,
-                nodes,
-            } => add(&address, interface, nodes).await,
-            AddressCommand::Ls(output) => {
-                let addresses: Vec<AddressInfo> = skep_client::get("/skep/ingress/addresses").await?;
-                output.output.print(addresses.as_slice(), tables::floating_ips)
-            }
-            AddressCommand::Rm { addresses } => remove(&addresses).await,
-        },
     }
-}
-
-/// Fetches the floating IPs and their active nodes, as this node sees them. Strips the prefix lengths.
-async fn fetch_floating_ips() -> anyhow::Result<Vec<AddressStatus>> {
-    let IngressStatus { mut addresses } = skep_client::get("/skep/ingress").await?;
-    for row in &mut addresses {
-        row.address = row.ip().to_string();
-    }
-    Ok(addresses)
 }
 
 /// Sets the allowed networks unless `networks` is empty. Returns the current setting.
@@ -154,172 +65,4 @@ async fn allow(networks: &[String]) -> anyhow::Result<AllowLists> {
     }
     let allow = networks.join(",");
     skep_client::post(ENDPOINT, &SetAllowList { allow }).await
-}
-
-async fn add(address: &str, interface: Option<String>, constraints: Vec<String>) -> anyhow::Result<()> {
-    let request = AddAddress {
-        address: address.to_string(),
-        interface: interface.unwrap_or_default(),
-        constraints,
-    };
-    let added: AddressAdded = skep_client::post("/skep/ingress/addresses", &request).await?;
-    say!("{}", added.address.as_deref().unwrap_or(address));
-    if address.contains(':') && !skep_client::get::<Ipv6Status>(IPV6_ENDPOINT).await?.enabled {
-        say_error!(
-            "Published ports do not accept IPv6 clients by default. To change that, run 'skep ingress ipv6 on'."
-        );
-    }
-    Ok(())
-}
-
-/// Tries all of them, and fails if one could not be removed.
-async fn remove(addresses: &[String]) -> anyhow::Result<()> {
-    let mut failed = Vec::new();
-    for address in addresses {
-        let path = format!("/skep/ingress/addresses/{}", escape(address));
-        match skep_client::delete::<IgnoredAny>(&path).await {
-            Ok(_) => say!("{address}"),
-            Err(error) => failed.push(format!("{error:#}")),
-        }
-    }
-    if !failed.is_empty() {
-        bail!("{}", failed.join("\nskep: "));
-    }
-    Ok(())
-}
-
-async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()> {
-    let path = format!("/skep/ingress/addresses/{}/move", escape(address));
-    let AddressMoved { address, node } = skep_client::post(&path, &MoveAddress { node }).await?;
-    if detach {
-        say!("{address} is to be held by {node}");
-        return Ok(());
-    }
-    let mut active_node = None;
-    let arrived = async {
-        loop {
-            let addresses = fetch_floating_ips().await?;
-            active_node = active_node_of(&addresses, &address).map(str::to_string);
-            if active_node.as_ref() == Some(&node) {
-                return anyhow::Ok(());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    match tokio::time::timeout(MOVE_TIMEOUT, arrived).await {
-        Ok(arrived) => arrived?,
-        Err(_) => bail!(
-            "{address} is to be held by {node}, but after {} s {} (skep ingress ls shows why)",
-            MOVE_TIMEOUT.as_secs(),
-            match active_node {
-                Some(other) => format!("{other} still holds it"),
-                None => "nobody holds it".to_string(),
-            }
-        ),
-    }
-    wait_for_provider(&address).await?;
-    say!("{address} is held by {node}");
-    Ok(())
-}
-
-/// The previous active node carries the traffic until the provider has moved the address, so it must not be
-/// shut down earlier.
-async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
-    let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
-    loop {
-        let addresses = fetch_floating_ips().await?;
-        let row = row_of(&addresses, address).with_context(|| format!("{address} was removed"))?;
-        let status = row.provider.as_ref();
-        if row.holder.is_some() && status.is_none_or(|status| status.state == "assigned") {
-            return Ok(());
-        }
-        if tokio::time::Instant::now() >= deadline {
-            bail!(
-                "the provider has not moved {address} after {} s ({})",
-                PROVIDER_TIMEOUT.as_secs(),
-                tables::provider(status)
-            );
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn active_node_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a str> {
-    row_of(addresses, address)?.holder.as_deref()
-}
-
-fn row_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a AddressStatus> {
-    addresses.iter().find(|row| row.address == address)
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::commands::from_json;
-    use clap::Parser;
-    use serde_json::json;
-    use skep_client::output::Format;
-
-    use super::*;
-    use crate::commands::{Cli, Command};
-
-    fn parse(line: &str) -> Result<IngressCommand, String> {
-        let words = ["skep", "ingress"].into_iter().chain(line.split(' '));
-        match Cli::try_parse_from(words)
-            .map_err(|error| error.to_string())?
-            .command
-        {
-            Command::Ingress { command } => Ok(command),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn words() {
-        let add =
-            "address add 192.0.2.9/24 --interface eth1 --nodes node.role==worker --nodes node.labels.a!=b";
-        let IngressCommand::Address {
-            command:
-                AddressCommand::Add {
-                    address,
-                    interface,
-                    nodes,
-                },
-        } = parse(add).unwrap()
-        else {
-            panic!("not an add");
-        };
-        assert_eq!(
-            (address.as_str(), interface.as_deref()),
-            ("192.0.2.9/24", Some("eth1"))
-        );
-        assert_eq!(nodes, ["node.role==worker", "node.labels.a!=b"]);
-        assert!(
-            matches!(parse("ls -o json"), Ok(IngressCommand::Ls(output)) if output.output == Format::Json)
-        );
-        assert!(matches!(
-            parse("move 192.0.2.9 n1"),
-            Ok(IngressCommand::Move { detach: false, .. })
-        ));
-        assert!(matches!(
-            parse("allow 10.0.0.0/8 fd00::/8"),
-            Ok(IngressCommand::Allow { networks, all: false, .. }) if networks == ["10.0.0.0/8", "fd00::/8"]
-        ));
-        assert!(
-            parse("allow 10.0.0.0/8 --all")
-                .unwrap_err()
-                .contains("cannot be used with")
-        );
-        assert!(parse("address rm").unwrap_err().contains("<ADDRESSES>..."));
-        assert!(parse("move 192.0.2.9").unwrap_err().contains("<NODE>"));
-    }
-
-    #[test]
-    fn the_holder_is_found_by_address() {
-        let page =
-            json!([{"address": "192.0.2.8", "holder": null}, {"address": "192.0.2.9", "holder": "n1"}]);
-        let page: Vec<AddressStatus> = from_json(page);
-        assert_eq!(active_node_of(&page, "192.0.2.9"), Some("n1"));
-        assert_eq!(active_node_of(&page, "192.0.2.8"), None);
-        assert_eq!(active_node_of(&page, "192.0.2.7"), None);
-    }
 }

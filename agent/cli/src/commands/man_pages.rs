@@ -5,10 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
-use clap::{Command, CommandFactory};
+use clap::Command;
 use clap_complete::{Shell, generate_to};
-
-use super::Cli;
 
 /// Where each shell looks for the completions of `skep`, below `/usr/share`.
 const SHELLS: [(Shell, &str); 3] = [
@@ -21,15 +19,15 @@ const SHELLS: [(Shell, &str); 3] = [
 ///
 /// # Errors
 /// When a file cannot be written.
-pub fn run(share: &Path) -> anyhow::Result<()> {
+pub fn run(command: &Command, share: &Path) -> anyhow::Result<()> {
     let pages = share.join("man/man1");
     fs::create_dir_all(&pages).with_context(|| format!("make {}", pages.display()))?;
-    clap_mangen::generate_to(Cli::command(), &pages).context("write the man pages")?;
+    clap_mangen::generate_to(command.clone(), &pages).context("write the man pages")?;
     for (shell, file) in SHELLS {
         let file = share.join(file);
         let dir = file.parent().context("a completion has a folder")?;
         fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
-        let written = generate_to(shell, &mut without_hidden(&Cli::command()), "skep", dir)?;
+        let written = generate_to(shell, &mut without_hidden(command), "skep", dir)?;
         fs::rename(written, file)?;
     }
     Ok(())
@@ -63,7 +61,7 @@ mod tests {
     #[test]
     fn hidden_commands_are_not_offered() {
         let folder = tempfile::tempdir().unwrap();
-        run(folder.path()).unwrap();
+        run(&crate::commands::command(), folder.path()).unwrap();
         for (_, file) in SHELLS {
             let text = fs::read_to_string(folder.path().join(file)).unwrap();
             assert!(text.contains("doctor"), "{file}");

@@ -1,5 +1,8 @@
 //! `skep ps`: lists the containers of the swarm's tasks on all nodes. `docker ps` covers only one node.
 
+use serde_json::Value;
+use skep_client::escape;
+use skep_client::json::text;
 use skep_client::output::Format;
 use skep_model::api::containers::ContainerInfo;
 
@@ -7,6 +10,8 @@ use super::tables;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
+    /// Show only the containers of this service
+    service: Option<String>,
     /// Also show containers that have exited
     #[arg(short, long)]
     all: bool,
@@ -22,7 +27,12 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     } else {
         "/skep/containers"
     };
-    let containers = skep_client::get(endpoint).await?;
+    let mut containers: Vec<ContainerInfo> = skep_client::get(endpoint).await?;
+    if let Some(service) = &options.service {
+        let service: Value = skep_client::get(&format!("/services/{}", escape(service))).await?;
+        let name = text(&service["Spec"]["Name"]);
+        containers.retain(|container| container.name.rsplitn(3, '.').last() == Some(name.as_str()));
+    }
     options.output.print(containers, table)
 }
 

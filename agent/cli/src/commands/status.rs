@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
+use skep_client::endpoint::Endpoint;
 use skep_client::output::Format;
 use skep_docker::engine::Engine;
 use skep_host::docker_socket::{self, swarm_mode_message};
@@ -34,6 +35,8 @@ pub struct Options {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let status: Status = match skep_client::get("/skep/status").await {
         Ok(status) => status,
+        // This host's Engine says nothing about a remote agent.
+        Err(error) if Endpoint::current()?.is_remote() => return Err(error),
         Err(error) => return Err(explain_unreachable(error, options.docker_socket.as_deref()).await),
     };
     options.output.print(&status, |status| match options.all {

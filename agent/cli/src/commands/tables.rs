@@ -1,5 +1,5 @@
-//! Prints the tables of `skep ingress ls`, `skep net` and `skep swarm token ls`, or a message if a table is
-//! empty. Most values come from `agent/node/src/daemon/endpoints.rs`. `skep status` is in `status.rs`.
+//! Prints the tables of `skep floating-ip ls`, `skep net` and `skep swarm token ls`, or a message if a table
+//! is empty. Most values come from `agent/node/src/daemon/endpoints.rs`. `skep status` is in `status.rs`.
 
 use comfy_table::{Row, Table, presets};
 use skep_host::setting::Setting;
@@ -7,7 +7,7 @@ use skep_model::api::ingress::{AddressInfo, AddressStatus, AllowLists, Ipv6Statu
 use skep_model::api::net::{Drops, Encryption, FlowTables, Tunnel};
 use skep_model::api::tokens::TokenInfo;
 
-const NO_ADDRESS: &str = "no floating IP: add one with 'skep ingress address add ADDRESS/PREFIX'";
+const NO_ADDRESS: &str = "no floating IP: add one with 'skep floating-ip add ADDRESS/PREFIX'";
 
 pub fn drops(response: &Drops) -> String {
     if let Some(error) = &response.error {

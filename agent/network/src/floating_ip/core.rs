@@ -6,7 +6,7 @@
 //! - [`carry`]: which addresses and routes to add or remove;
 //! - [`ended`]: this node's ended tasks, which other nodes must stop using at once;
 //! - [`foreign`]: whether packets with another node's source address arrive;
-//! - [`shown`]: the active node of each address, for `skep ingress ls`.
+//! - [`shown`]: the active node of each address, for `skep floating-ip ls`.
 
 pub mod address_plan;
 pub mod announce;

@@ -1,8 +1,8 @@
 //! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including
 //! errors and damaged files. Also rotates keys, sends test alerts and creates dashboard links. The names
 //! of the rows and columns are in `agent/cli/src/commands/tables.rs`.
-//! `agent/network/src/floating_ip/core/status.rs` has the data for `skep ingress ls`, and `findings.rs` lists
-//! this node's problems.
+//! `agent/network/src/floating_ip/core/status.rs` has the data for `skep floating-ip ls`, and `findings.rs`
+//! lists this node's problems.
 
 use std::sync::Arc;
 use std::time::Duration;

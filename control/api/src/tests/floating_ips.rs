@@ -183,7 +183,7 @@ async fn services_ask_for_addresses_by_label() {
         (
             "444:80",
             &["skep.ingress.address=192.0.2.102"],
-            "skep ingress address add 192.0.2.102/PREFIX",
+            "skep floating-ip add 192.0.2.102/PREFIX",
         ),
         (
             "444:80",

@@ -1,4 +1,5 @@
-//! Types for `skep ingress`. Nodes and services appear by name, and times are in RFC 3339.
+//! Types for `skep floating-ip` and `skep ingress`. Nodes and services appear by name, and times are in RFC
+//! 3339.
 
 use serde::{Deserialize, Serialize};
 

@@ -167,7 +167,7 @@ pub fn check_labels(
         && state.floating_ip(address).is_none()
     {
         return Err(invalid(format!(
-            "floating IP {address} (label {ADDRESS_LABEL}) is not known: add it with 'skep ingress address add {address}/PREFIX'"
+            "floating IP {address} (label {ADDRESS_LABEL}) is not known: add it with 'skep floating-ip add {address}/PREFIX'"
         )));
     }
     crate::network::routed_sources::check_service(state, spec, old)?;

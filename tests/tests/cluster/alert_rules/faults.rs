@@ -166,14 +166,16 @@ pub fn certificate(cluster: &Cluster, first: &Node) -> Result<()> {
 
 /// The floating IP goes to another node that reaches the managers.
 pub fn move_address(Roles { first, full, .. }: Roles) -> Result<()> {
-    let listed: Value = serde_json::from_str(&first.skep(&["ingress", "ls", "--output", "json"])?)?;
+    let listed: Value = serde_json::from_str(&first.skep(&["floating-ip", "ls", "--output", "json"])?)?;
     let is_here = listed
         .as_array()
         .into_iter()
         .flatten()
         .any(|entry| entry["holder"] == first.name());
     let to = if is_here { full } else { first };
-    first.skep(&["ingress", "move", ADDRESS, to.name()]).map(drop)
+    first
+        .skep(&["floating-ip", "move", ADDRESS, "--to", to.name()])
+        .map(drop)
 }
 
 /// Repairs all faults, except those that end by themselves.
@@ -210,7 +212,7 @@ pub fn clean(cluster: &Cluster, first: &Node) -> Result<()> {
     first.skep(&["alert", "off"])?;
     first.skep(&["metrics", "off"])?;
     first.skep(&["gateway", "off"])?;
-    first.skep(&["ingress", "address", "rm", ADDRESS])?;
+    first.skep(&["floating-ip", "rm", ADDRESS])?;
     first.docker_ok(&["swarm", "update", "--dispatcher-heartbeat", "5s"])?;
     swarm::wait_for_removal(cluster, "skep-gateway", DEFAULT_TIMEOUT)
 }

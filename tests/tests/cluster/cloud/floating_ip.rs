@@ -57,30 +57,29 @@ fn floating_ip_moves_despite_the_provider(cloud: &Cloud) -> Result<()> {
     let manager = cloud.cluster.node(1);
     cloud.control("throttle/1000")?;
     manager.skep(&[
-        "ingress",
-        "address",
+        "floating-ip",
         "add",
         &format!("{FLOATING_IP}/32"),
         "--nodes=node.role==worker",
     ])?;
     eventually("the error in the list and in the status", || {
-        for command in [&["ingress", "ls"][..], &["status"]] {
+        for command in [&["floating-ip", "ls"][..], &["status"]] {
             let text = manager.skep_output(command)?.stdout;
             ensure!(text.contains("responded with 429"), "{text}");
         }
         Ok(())
     })?;
     cloud.control("throttle/0")?;
-    manager.skep(&["ingress", "move", FLOATING_IP, "node2"])?;
+    manager.skep(&["floating-ip", "move", FLOATING_IP, "--to", "node2"])?;
     wait_until_assigned(cloud, 2)?;
     let idle = open(cloud, SessionKind::Idle)?;
-    manager.skep(&["ingress", "move", FLOATING_IP, "node3"])?;
+    manager.skep(&["floating-ip", "move", FLOATING_IP, "--to", "node3"])?;
     wait_until_assigned(cloud, 3)?;
 
     // The old active node carries requests and replies until the provider acts.
     let busy = open(cloud, SessionKind::Echo)?;
     cloud.control("stall/1")?;
-    manager.skep(&["ingress", "move", "--detach", FLOATING_IP, "node2"])?;
+    manager.skep(&["floating-ip", "move", "--detach", FLOATING_IP, "--to", "node2"])?;
     eventually("a stalled request", || {
         let row = row(cloud)?;
         ensure!(
@@ -112,7 +111,7 @@ fn eventually(what: &str, check: impl Fn() -> Result<()>) -> Result<()> {
 }
 
 fn row(cloud: &Cloud) -> Result<Value> {
-    let text = cloud.cluster.node(1).skep(&["ingress", "ls", "-o", "json"])?;
+    let text = cloud.cluster.node(1).skep(&["floating-ip", "ls", "-o", "json"])?;
     Ok(serde_json::from_str::<Value>(&text)?[0].take())
 }
 

@@ -122,7 +122,7 @@ pub fn in_a_folder(site: &Fixture) -> Result<()> {
         anonymous_volume_is_reported(other)?;
         replace_lost(site, other, &repository)
     })();
-    result.and(skep(other, "volume repository --off").map(drop))
+    result.and(skep(other, "volume repository off").map(drop))
 }
 
 /// The image of PostgreSQL 17 has `VOLUME /var/lib/postgresql/data`, and people mount their volume one level

@@ -53,7 +53,7 @@ fn full_disks() -> Result<()> {
     let tasks = swarm::create(&cluster, "db", &Vec::from_iter(options.split(' ')), "1/1")?;
     let change = format!("dd if=/dev/urandom of={FILE} bs=1M count=4 conv=notrunc,fsync status=none");
     sh(source, &change)?;
-    skep(standby, "volume replication --every 2s")?;
+    skep(standby, "volume replication on --every 2s")?;
     let first = wait_for_change(standby, None)?;
 
     sh(standby, "fallocate -l 900M /var/lib/docker/skep-copies/fill")?;

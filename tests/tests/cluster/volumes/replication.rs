@@ -53,16 +53,16 @@ pub fn replication(fixture: &Fixture) -> Result<()> {
     refusal(any, "volume failover postgres --yes", "is not down")?;
     refusal(
         any,
-        "volume replication --every 3s --nodes node.lables.a==b",
+        "volume replication on --every 3s --nodes node.lables.a==b",
         "is not known",
     )?;
     let output = skep(
         any,
-        "volume replication --every 3s --nodes node.labels.zone==safe",
+        "volume replication on --every 3s --nodes node.labels.zone==safe",
     )?;
     ensure!(output.contains("No node meets"), "{output}");
     wait_for_text("allows no other ready node", || super::backups::status(any))?;
-    let output = skep(any, "volume replication --nodes all")?;
+    let output = skep(any, "volume replication nodes all")?;
     ensure!(output.contains("may go to node1, node2, node3."), "{output}");
     let result = (|| {
         go_back(fixture)?;
@@ -73,7 +73,7 @@ pub fn replication(fixture: &Fixture) -> Result<()> {
         (0..rounds).try_for_each(|round| kills(fixture, round).with_context(|| format!("round {round}")))
     })();
     let result = result.with_context(|| format!("{:?}", skep(any, "volume replication")));
-    result.and(skep(any, "volume replication --off --yes").map(drop))?;
+    result.and(skep(any, "volume replication off --yes").map(drop))?;
     // A standby node that is killed while its copy is dropped keeps that copy for a day.
     for node in fixture.nodes().iter().filter(|_| rounds == 0) {
         let look = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]tchdog\\|volume.tr[a]nsfer' /proc/[0-9]*/cmdline || true";

@@ -73,6 +73,7 @@ pub fn measure(
     manager.skep(&[
         "volume",
         "replication",
+        "on",
         "--every",
         &format!("{}s", interval.as_secs()),
     ])?;

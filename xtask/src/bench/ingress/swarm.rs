@@ -115,7 +115,7 @@ impl Swarm {
         };
         this.skep(
             this.cluster.node(1),
-            &["ingress", "address", "add", &format!("{FLOATING_IP}/24")],
+            &["floating-ip", "add", &format!("{FLOATING_IP}/24")],
         )?;
         let spread = ["--replicas", "3", "--replicas-max-per-node", "1"];
         this.create_service("everywhere", &spread, BASE_PORT)?;
@@ -165,7 +165,7 @@ impl Swarm {
 
     /// Returns the name of the floating IP's active node, as `node` sees it.
     pub fn active_node(&self, node: &Node) -> Result<Option<String>> {
-        let text = self.skep(node, &["ingress", "ls", "-o", "json"])?;
+        let text = self.skep(node, &["floating-ip", "ls", "-o", "json"])?;
         let list: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
         let wanted = FLOATING_IP.to_string();
         let mut entries = list.as_array().into_iter().flatten();
@@ -243,7 +243,13 @@ impl Swarm {
         // that was killed earlier.
         self.skep(
             other,
-            &["ingress", "move", &FLOATING_IP.to_string(), victim.name()],
+            &[
+                "floating-ip",
+                "move",
+                &FLOATING_IP.to_string(),
+                "--to",
+                victim.name(),
+            ],
         )?;
         self.wait_until_active(victim.name())?;
         if variant == Variant::Scaled {

@@ -13,9 +13,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_client::output::{Format, Output};
 use skep_gateway::core::chain::Step;
+use skep_gateway::core::middlewares;
 use skep_gateway::core::problem::Severity;
 use skep_gateway::core::report::Report;
 use skep_gateway::core::request::Request;
+use skep_gateway::core::settings::Settings;
 use skep_gateway::core::table::{RouteDecision, Router, Table};
 use skep_gateway::feed::Feed;
 use skep_host::say;
@@ -244,6 +246,7 @@ pub async fn middleware(command: &MiddlewareCommand) -> anyhow::Result<()> {
                 let (key, value) = option
                     .split_once('=')
                     .with_context(|| format!("{option}: expected OPTION=VALUE"))?;
+                check_users(key, value)?;
                 labels.insert(format!("{MIDDLEWARE_PREFIX}{name}.{key}"), value.to_string());
             }
             let feed = Feed {
@@ -263,6 +266,17 @@ pub async fn middleware(command: &MiddlewareCommand) -> anyhow::Result<()> {
     let mut spec = service["Spec"].clone();
     spec["Labels"] = json!(labels);
     update(&service, &spec).await
+}
+
+/// Checks the hashes of `basicauth.users` now. The routing table checks them only once a router uses them.
+fn check_users(key: &str, value: &str) -> anyhow::Result<()> {
+    const USERS: &str = "basicauth.users";
+    if key.eq_ignore_ascii_case(USERS) {
+        let fields = BTreeMap::from([(USERS.to_string(), value.to_string())]);
+        let (settings, _) = Settings::read(&BTreeMap::new());
+        middlewares::build(&fields, &settings).map_err(anyhow::Error::msg)?;
+    }
+    Ok(())
 }
 
 fn print(labels: &BTreeMap<String, String>, format: Format) -> anyhow::Result<()> {

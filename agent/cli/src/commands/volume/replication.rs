@@ -18,23 +18,35 @@ use crate::commands::tables::table;
 
 #[derive(Debug, clap::Args)]
 pub struct ReplicationOptions {
-    /// Copy the volumes of all services this often, such as 1min. The label skep.volume.replication overrides
-    /// this
-    #[arg(long, value_name = "TIME", value_parser = parse_interval)]
-    every: Option<i64>,
-    /// Store copies only on nodes that meet these constraints, such as node.labels.zone!=dmz, or on `all`.
-    /// The label skep.volume.replication-nodes overrides this
-    #[arg(long, value_name = "CONSTRAINTS", conflicts_with = "off")]
-    nodes: Option<String>,
-    /// Stop copying and remove the copies, except for services with the label skep.volume.replication or
-    /// skep.volume.failover
-    #[arg(long, conflicts_with = "every")]
-    off: bool,
-    /// Do not ask before copies are removed
-    #[arg(short, long)]
-    yes: bool,
+    #[command(subcommand)]
+    command: Option<ReplicationCommand>,
     #[command(flatten)]
     output: Output,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum ReplicationCommand {
+    /// Copy the volumes of all services to other nodes, or change the interval
+    On {
+        /// How often to copy. The label skep.volume.replication overrides this
+        #[arg(long, value_name = "DURATION", default_value = "1min", value_parser = parse_interval)]
+        every: i64,
+        /// Set the nodes that may store copies first, as 'skep volume replication nodes' does
+        #[arg(long, value_name = "CONSTRAINTS")]
+        nodes: Option<String>,
+    },
+    /// Stop copying and remove the copies, except for services with the label skep.volume.replication or
+    /// skep.volume.failover
+    Off {
+        /// Do not ask before copies are removed
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Set the nodes that may store copies. The label skep.volume.replication-nodes overrides this
+    Nodes {
+        /// Placement constraints such as node.labels.zone!=dmz, or 'all'
+        constraints: String,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -59,44 +71,49 @@ pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T>
 }
 
 pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
-    // Set the constraints first, so that no data goes to an excluded node in between.
-    if let Some(nodes) = &options.nodes {
-        request::<()>(Request::SetNodes(nodes.clone())).await?;
+    match options.command {
+        None => {
+            let overview = request::<Overview>(Request::List).await?;
+            options.output.output.print_unsorted(overview, format_overview)?;
+        }
+        Some(ReplicationCommand::On { every, nodes }) => {
+            // Set the constraints first, so that no data goes to an excluded node in between.
+            set_nodes(nodes).await?;
+            request::<()>(Request::SetInterval(every)).await?;
+            let time = format_age(every / SECOND);
+            say!(
+                "Each volume gets a copy on another node, every {time}. That takes its room once more, and room for a day of changes."
+            );
+            say!(
+                "A copy is no replica: if a node dies, the writes since its last copy are lost. 'skep volume replication' shows the progress."
+            );
+        }
+        Some(ReplicationCommand::Off { yes }) => {
+            confirm(yes, "Remove the copies and their history?")?;
+            request::<()>(Request::SetInterval(0)).await?;
+            say!(
+                "Copies are off, except for services that ask for them by a label. Copies of a node that is down stay."
+            );
+        }
+        Some(ReplicationCommand::Nodes { constraints }) => set_nodes(Some(constraints)).await?,
     }
-    if options.nodes.is_some() || options.every.is_some() {
-        say!(
-            "{}",
-            destinations(&request::<Overview>(Request::List).await?.nodes)
-        );
+    Ok(())
+}
+
+/// Sets the constraints, if any, and prints the nodes that may store copies.
+async fn set_nodes(constraints: Option<String>) -> anyhow::Result<()> {
+    if let Some(constraints) = constraints {
+        request::<()>(Request::SetNodes(constraints)).await?;
     }
-    if let Some(every) = options.every {
-        request::<()>(Request::SetInterval(every)).await?;
-        let time = format_age(every / SECOND);
-        say!(
-            "Each volume gets a copy on another node, every {time}. That takes its room once more, and room for a day of changes."
-        );
-        say!(
-            "A copy is no replica: if a node dies, the writes since its last copy are lost. 'skep volume replication' shows the progress."
-        );
-    } else if options.off {
-        confirm(options.yes, "Remove the copies and their history?")?;
-        request::<()>(Request::SetInterval(0)).await?;
-        say!(
-            "Copies are off, except for services that ask for them by a label. Copies of a node that is down stay."
-        );
-    } else if options.nodes.is_none() {
-        options
-            .output
-            .output
-            .print_unsorted(request::<Overview>(Request::List).await?, format_overview)?;
-    }
+    let overview: Overview = request(Request::List).await?;
+    say!("{}", destinations(&overview.nodes));
     Ok(())
 }
 
 fn destinations(nodes: &[String]) -> String {
     const MAX_NAMES: usize = 10;
     let names = match nodes.len() {
-        0 => return "No node meets the constraints of --nodes, so no copies are made.".to_string(),
+        0 => return "No node meets the constraints, so no copies are made.".to_string(),
         count if count > MAX_NAMES => format!(
             "{} and {} more nodes",
             nodes[..MAX_NAMES].join(", "),
@@ -105,7 +122,7 @@ fn destinations(nodes: &[String]) -> String {
         _ => nodes.join(", "),
     };
     format!(
-        "Copies may go to {names}. Root on these nodes can read the data. To exclude nodes, use --nodes or the label {NODES}."
+        "Copies may go to {names}. Root on these nodes can read the data. To exclude nodes, use 'skep volume replication nodes' or the label {NODES}."
     )
 }
 
@@ -121,7 +138,7 @@ pub fn lag_note(every: i64, real: i64) -> Option<String> {
 
 fn format_overview(Overview { every_s, copies, .. }: Overview) -> String {
     let title = match every_s {
-        0 => "Copies are off, unless a service has a label for them. Switch them on with --every 1min."
+        0 => "Copies are off, unless a service has a label for them. Switch them on with 'skep volume replication on'."
             .to_string(),
         _ => format!("Volumes are copied every {}.", format_age(every_s)),
     };

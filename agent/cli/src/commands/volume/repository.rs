@@ -12,7 +12,10 @@ use skep_volume::requests::{ProbeResult, RepositoryConfig, RepositoryInfo, Reque
 use super::jobs::request;
 
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct RepositoryOptions {
+    #[command(subcommand)]
+    command: Option<RepositoryCommand>,
     /// s3://BUCKET/PREFIX, or a folder that all nodes have mounted. The S3 key is read from
     /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or asked for. Without a location, the
     /// present repository is shown
@@ -44,9 +47,12 @@ pub struct RepositoryOptions {
     /// repository has such backups
     #[arg(long, value_name = "SWARM")]
     recover: Option<String>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum RepositoryCommand {
     /// Make no more backups, and forget the repository's keys. The backups stay where they are
-    #[arg(long, conflicts_with_all = ["location", "schedule", "recover"])]
-    off: bool,
+    Off,
 }
 
 pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
@@ -57,7 +63,7 @@ pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
         .is_none_or(|repository| repository.is_password_confirmed);
     let confirm_first =
         "first confirm that you have the password of the present backups: skep volume password";
-    if options.off {
+    if let Some(RepositoryCommand::Off) = options.command {
         ensure!(may_leave, confirm_first);
         request::<()>(Request::RemoveRepository).await?;
     } else if let Some(location) = &options.location {

@@ -1,4 +1,4 @@
-//! Builds the response for `skep ingress address ls`.
+//! Builds the response for `skep floating-ip ls --settings`.
 
 use skep_model::api::ingress::AddressInfo;
 use skep_model::{FloatingIp, Service};

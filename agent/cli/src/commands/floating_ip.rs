@@ -1,0 +1,249 @@
+//! `skep floating-ip`: adds, lists, moves and removes floating IPs. Sets how long `move` waits for the target
+//! node to take over. The table columns are in `tables.rs`.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Subcommand;
+use serde::de::IgnoredAny;
+use skep_client::escape;
+use skep_client::output::Output;
+use skep_host::{say, say_error};
+use skep_model::api::ingress::{
+    AddAddress, AddressAdded, AddressInfo, AddressMoved, AddressStatus, IngressStatus, Ipv6Status,
+    MoveAddress,
+};
+
+use super::ingress::IPV6_ENDPOINT;
+use super::tables;
+
+/// How long the target node may take to hold the address. It must first have been seen alive for a few
+/// seconds.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a cloud provider may take after that.
+const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Subcommand)]
+pub enum FloatingIpCommand {
+    /// Add an address to the swarm. One node holds it, and another takes over when that node dies
+    Add {
+        /// With prefix length, e.g. 192.168.50.100/24 or 2001:db8::100/64
+        #[arg(value_name = "ADDRESS/PREFIX")]
+        address: String,
+        /// Interface that carries it on every node; by default the one in the same network, or else that of
+        /// the default route (public addresses) or of the data path
+        #[arg(long)]
+        interface: Option<String>,
+        /// Placement constraint that a node must meet to hold it, e.g. node.labels.edge==true; may be
+        /// repeated
+        #[arg(long, value_name = "CONSTRAINT")]
+        nodes: Vec<String>,
+    },
+    /// Show which node holds each address, since when and why
+    Ls {
+        /// Show the settings instead: the interface, the nodes that may hold it, and its services
+        #[arg(long)]
+        settings: bool,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Move an address to another node and wait until that node holds it
+    Move {
+        address: String,
+        /// Name or id of the node
+        #[arg(long, value_name = "NODE")]
+        to: String,
+        /// Do not wait
+        #[arg(short, long)]
+        detach: bool,
+    },
+    /// Remove addresses from the swarm
+    Rm {
+        #[arg(required = true)]
+        addresses: Vec<String>,
+    },
+}
+
+/// # Errors
+/// When the agent cannot be reached, or refuses.
+pub async fn run(command: FloatingIpCommand) -> anyhow::Result<()> {
+    match command {
+        FloatingIpCommand::Add {
+            address,
+            interface,
+            nodes,
+        } => add(&address, interface, nodes).await,
+        FloatingIpCommand::Ls {
+            settings: false,
+            output,
+        } => output
+            .output
+            .print(fetch_floating_ips().await?.as_slice(), tables::ingress),
+        FloatingIpCommand::Ls {
+            settings: true,
+            output,
+        } => {
+            let addresses: Vec<AddressInfo> = skep_client::get("/skep/ingress/addresses").await?;
+            output.output.print(addresses.as_slice(), tables::floating_ips)
+        }
+        FloatingIpCommand::Move { address, to, detach } => move_to(&address, to, detach).await,
+        FloatingIpCommand::Rm { addresses } => remove(&addresses).await,
+    }
+}
+
+/// Fetches the floating IPs and their active nodes, as this node sees them. Strips the prefix lengths.
+async fn fetch_floating_ips() -> anyhow::Result<Vec<AddressStatus>> {
+    let IngressStatus { mut addresses } = skep_client::get("/skep/ingress").await?;
+    for row in &mut addresses {
+        row.address = row.ip().to_string();
+    }
+    Ok(addresses)
+}
+
+async fn add(address: &str, interface: Option<String>, constraints: Vec<String>) -> anyhow::Result<()> {
+    let request = AddAddress {
+        address: address.to_string(),
+        interface: interface.unwrap_or_default(),
+        constraints,
+    };
+    let added: AddressAdded = skep_client::post("/skep/ingress/addresses", &request).await?;
+    say!("{}", added.address.as_deref().unwrap_or(address));
+    if address.contains(':') && !skep_client::get::<Ipv6Status>(IPV6_ENDPOINT).await?.enabled {
+        say_error!(
+            "Published ports do not accept IPv6 clients by default. To change that, run 'skep ingress ipv6 on'."
+        );
+    }
+    Ok(())
+}
+
+/// Tries all of them, and fails if one could not be removed.
+async fn remove(addresses: &[String]) -> anyhow::Result<()> {
+    let mut failed = Vec::new();
+    for address in addresses {
+        let path = format!("/skep/ingress/addresses/{}", escape(address));
+        match skep_client::delete::<IgnoredAny>(&path).await {
+            Ok(_) => say!("{address}"),
+            Err(error) => failed.push(format!("{error:#}")),
+        }
+    }
+    if !failed.is_empty() {
+        bail!("{}", failed.join("\nskep: "));
+    }
+    Ok(())
+}
+
+async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()> {
+    let path = format!("/skep/ingress/addresses/{}/move", escape(address));
+    let AddressMoved { address, node } = skep_client::post(&path, &MoveAddress { node }).await?;
+    if detach {
+        say!("{address} is to be held by {node}");
+        return Ok(());
+    }
+    let mut active_node = None;
+    let arrived = async {
+        loop {
+            let addresses = fetch_floating_ips().await?;
+            active_node = active_node_of(&addresses, &address).map(str::to_string);
+            if active_node.as_ref() == Some(&node) {
+                return anyhow::Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    match tokio::time::timeout(MOVE_TIMEOUT, arrived).await {
+        Ok(arrived) => arrived?,
+        Err(_) => bail!(
+            "{address} is to be held by {node}, but after {} s {} (skep floating-ip ls shows why)",
+            MOVE_TIMEOUT.as_secs(),
+            match active_node {
+                Some(other) => format!("{other} still holds it"),
+                None => "nobody holds it".to_string(),
+            }
+        ),
+    }
+    wait_for_provider(&address).await?;
+    say!("{address} is held by {node}");
+    Ok(())
+}
+
+/// The previous active node carries the traffic until the provider has moved the address, so it must not be
+/// shut down earlier.
+async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
+    let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
+    loop {
+        let addresses = fetch_floating_ips().await?;
+        let row = row_of(&addresses, address).with_context(|| format!("{address} was removed"))?;
+        let status = row.provider.as_ref();
+        if row.holder.is_some() && status.is_none_or(|status| status.state == "assigned") {
+            return Ok(());
+        }
+        if tokio::time::Instant::now() >= deadline {
+            bail!(
+                "the provider has not moved {address} after {} s ({})",
+                PROVIDER_TIMEOUT.as_secs(),
+                tables::provider(status)
+            );
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn active_node_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a str> {
+    row_of(addresses, address)?.holder.as_deref()
+}
+
+fn row_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a AddressStatus> {
+    addresses.iter().find(|row| row.address == address)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::from_json;
+    use clap::Parser;
+    use serde_json::json;
+
+    use super::*;
+    use crate::commands::{Cli, Command};
+
+    fn parse(line: &str) -> Result<FloatingIpCommand, String> {
+        let words = ["skep", "floating-ip"].into_iter().chain(line.split(' '));
+        match Cli::try_parse_from(words)
+            .map_err(|error| error.to_string())?
+            .command
+        {
+            Command::FloatingIp { command } => Ok(command),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn arguments_are_parsed() {
+        let add = "add 192.0.2.9/24 --interface eth1 --nodes node.role==worker --nodes node.labels.a!=b";
+        let FloatingIpCommand::Add {
+            address,
+            interface,
+            nodes,
+        } = parse(add).unwrap()
+        else {
+            panic!("not an add");
+        };
+        assert_eq!(
+            (address.as_str(), interface.as_deref()),
+            ("192.0.2.9/24", Some("eth1"))
+        );
+        assert_eq!(nodes, ["node.role==worker", "node.labels.a!=b"]);
+        assert!(parse("rm").unwrap_err().contains("<ADDRESSES>..."));
+        assert!(parse("move 192.0.2.9").unwrap_err().contains("--to <NODE>"));
+    }
+
+    #[test]
+    fn the_holder_is_found_by_address() {
+        let page =
+            json!([{"address": "192.0.2.8", "holder": null}, {"address": "192.0.2.9", "holder": "n1"}]);
+        let page: Vec<AddressStatus> = from_json(page);
+        assert_eq!(active_node_of(&page, "192.0.2.9"), Some("n1"));
+        assert_eq!(active_node_of(&page, "192.0.2.8"), None);
+        assert_eq!(active_node_of(&page, "192.0.2.7"), None);
+    }
+}

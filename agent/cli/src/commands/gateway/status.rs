@@ -1,0 +1,64 @@
+//! `skep gateway status`: whether the gateway is on, its ports, its tasks, and the state of its routes.
+
+use serde::Serialize;
+use skep_client::json::list;
+use skep_client::output::Output;
+use skep_gateway::core::problem::Severity;
+use skep_gateway::core::table::Table;
+
+use super::routes::fetch_config;
+use super::service::find_service;
+use crate::commands::objects::Task;
+use crate::commands::tables::render_table;
+
+#[derive(Default, Serialize)]
+struct Status {
+    on: bool,
+    ports: Vec<u64>,
+    tasks_running: usize,
+    tasks_desired: usize,
+    routers_served: usize,
+    label_errors: usize,
+}
+
+/// `tasks_path` is the API path that lists the gateway's tasks.
+pub async fn show(output: &Output, tasks_path: &str) -> anyhow::Result<()> {
+    let Some(service) = find_service().await? else {
+        return output.output.print(Status::default(), format_status);
+    };
+    let tasks: Vec<Task> = skep_client::get(tasks_path).await?;
+    let report = Table::new(&fetch_config().await?.feed, None).report();
+    let ports = list(&service["Spec"]["EndpointSpec"]["Ports"]).iter();
+    let status = Status {
+        on: true,
+        ports: ports.filter_map(|port| port["PublishedPort"].as_u64()).collect(),
+        tasks_running: tasks.iter().filter(|task| task.status.state == "running").count(),
+        tasks_desired: tasks.len(),
+        routers_served: report.routers.iter().filter(|router| router.is_served()).count(),
+        label_errors: report
+            .problems
+            .iter()
+            .filter(|problem| problem.grade == Severity::Error)
+            .count(),
+    };
+    output.output.print(status, format_status)
+}
+
+fn format_status(status: Status) -> String {
+    if !status.on {
+        return "the gateway is off: 'skep gateway on' starts it".to_string();
+    }
+    let ports: Vec<String> = status.ports.iter().map(u64::to_string).collect();
+    let tasks = format!("{} of {} running", status.tasks_running, status.tasks_desired);
+    let mut routers = format!("{} served", status.routers_served);
+    if status.label_errors > 0 {
+        routers.push_str("; some labels have errors: see 'skep gateway ls'");
+    }
+    let rows = [
+        ["gateway", "on"],
+        ["ports", &ports.join(", ")],
+        ["tasks", &tasks],
+        ["routers", &routers],
+    ];
+    render_table(&[], rows).unwrap_or_default()
+}
