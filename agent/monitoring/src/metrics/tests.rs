@@ -26,6 +26,7 @@ use crate::stats::core::{DiskStats, InterfaceStats};
 use crate::stats::io::MemoryUse;
 
 mod queries;
+mod reference;
 
 fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/metrics/golden")
