@@ -22,8 +22,7 @@ pub enum Content {
     Damaged(String),
 }
 
-/// Reads a file that [`write()`] made. Every error but a missing file counts as damage, because callers
-/// handle them all alike.
+/// Reads a file that [`write()`] created. Any error other than a missing file counts as damage, because callers handle all such errors alike.
 pub fn read(path: &Path) -> Content {
     let mut bytes = match in_place(|| disk::read(path)) {
         Ok(bytes) => bytes,
@@ -44,7 +43,7 @@ pub fn read(path: &Path) -> Content {
 /// the old or the new content. Without `durable`, a power cut may damage the file.
 ///
 /// # Errors
-/// The old content stays.
+/// If the write fails, the old content stays.
 pub fn write(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
     let bytes = [content, digest(&SHA256, content).as_ref()].concat();
     let replace = if durable {
@@ -58,7 +57,7 @@ pub fn write(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
 /// Renames a damaged file for later analysis, replacing an earlier one. Returns the new path.
 ///
 /// # Errors
-/// The file stays where it is.
+/// If the rename fails, the file stays where it is.
 pub fn retain_damaged(path: &Path) -> io::Result<PathBuf> {
     let mut name = path.as_os_str().to_owned();
     name.push(".");

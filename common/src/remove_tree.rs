@@ -18,8 +18,7 @@ use crate::file_error::{default_if_not_found, if_found};
 struct Level {
     /// The directory's device and inode number.
     id: (u64, u64),
-    /// The subdirectories that still exist. For an ancestor of the current directory, the walk is inside the
-    /// last one.
+    /// The subdirectories that have not been removed yet. In an ancestor of the current directory, the last one is the subdirectory being walked.
     subdirs: Vec<CString>,
 }
 

@@ -1,5 +1,4 @@
-//! Starts and stops the DNS server for clients outside the swarm. Opens and closes sockets as addresses come
-//! and go, and retries ports that are in use.
+//! Starts and stops the DNS server for clients outside the swarm. Opens and closes sockets as addresses are added and removed, and retries ports that are in use.
 //!
 //! This server has its own thread. Containers are answered by a separate server on the agent's threads, so
 //! outside clients cannot slow down the containers' queries.
@@ -27,7 +26,7 @@ use crate::zones::Zones;
 /// Delay between attempts to bind a port that another process holds.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The addresses that the server listens on, and the bind errors of the others.
+/// The addresses that the server listens on, and the bind errors for the remaining addresses.
 #[derive(Clone, Debug, Default)]
 pub struct ListenStatus {
     pub addresses: BTreeSet<IpAddr>,
@@ -36,7 +35,7 @@ pub struct ListenStatus {
 
 /// A running server for clients outside the swarm. Dropping it stops the server.
 pub struct ExternalServer {
-    /// Always `Some`, except during drop.
+    /// The channels to the server's thread. Always `Some`, except during drop.
     channels: Option<Channels>,
     status: watch::Receiver<ListenStatus>,
     thread: Option<JoinHandle<()>>,

@@ -2,13 +2,13 @@
 //! `core/lookup.rs` looks names up, `agent/network/src/core/dns_records.rs` decides which names exist, and
 //! `io/upstream.rs` has the timeouts for forwarding.
 //!
-//! The crate knows nothing of services or Raft: the agent hands over whole tables. In reading order:
-//! - [`table`]: the data an answer is made from;
-//! - [`core`]: pure functions: look-ups, messages, caches;
+//! The crate knows nothing of services or Raft: the agent passes in complete tables. The modules, in reading order:
+//! - [`table`]: the data that answers are built from;
+//! - [`core`]: pure functions for lookups, messages and caches;
 //! - `service`: turns the bytes of a query into the bytes of a reply, for UDP and TCP;
 //! - `io`: UDP and TCP listeners, and the exchange with upstream servers;
-//! - [`server`]: start and stop;
-//! - [`zones`] and [`outside`]: the data and the server for clients outside the swarm.
+//! - [`server`]: starts and stops the server;
+//! - [`zones`] and [`external`]: the data and the server for clients outside the swarm.
 //!
 //! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both read the
 //! table from a watch channel. A [`Handle`] serves more sockets, which the agent opens on the loopback of

@@ -1,5 +1,4 @@
-//! Answers one query: from the table or a cache, or by asking another name server. The client gets SERVFAIL
-//! if forwarding fails, or if too many queries are pending. The limits are in `io/upstream.rs`.
+//! Handles one query, either from the table or a cache, or by forwarding it to another name server. The client gets SERVFAIL if forwarding fails, or if too many queries are pending. The limits are in `io/upstream.rs`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -52,7 +51,7 @@ pub enum Resolution {
     Pending(Box<PendingQuery>),
 }
 
-/// A query that holds a slot for being forwarded upstream.
+/// A query that will be forwarded upstream. It holds one of the slots for pending queries.
 #[derive(Debug)]
 pub struct PendingQuery {
     request: Request,
@@ -78,8 +77,7 @@ impl Service {
         self.table.borrow().clone()
     }
 
-    /// Answers a query at once if possible. A query that must be forwarded but gets no slot is answered with
-    /// SERVFAIL: the client's resolver retries, and nothing piles up here.
+    /// Answers a query at once if possible. A query that must be forwarded but gets no slot is answered with SERVFAIL. The client's resolver then retries, so no queue builds up here.
     pub fn begin(&self, client: IpAddr, bytes: &[u8], transport: Transport) -> Resolution {
         let table = self.table();
         let seed = self.shuffle_seed.fetch_add(1, Ordering::Relaxed);

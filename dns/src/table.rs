@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-/// Everything the DNS of one node knows.
+/// All the data of one node's DNS server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     /// The clients that may send queries, by source address. A container on two networks has two equal
@@ -49,11 +49,9 @@ pub struct Zone {
     /// Addresses by name: services, aliases, `tasks.NAME`, containers. Keys are in lower case without a
     /// trailing dot. A name without addresses still exists: it gets a "no data" answer and is not forwarded.
     pub names: BTreeMap<String, Vec<IpAddr>>,
-    /// Name by address, without the network's name.
+    /// Maps each address to its name, without the network suffix.
     pub reverse: BTreeMap<IpAddr, String>,
-    /// More addresses for keys of `names`: those of tasks that may not listen yet. Tasks of the same service
-    /// always get them, to find their peers. Other clients get them only if the name has no other address, so
-    /// that a rolling update loses no request.
+    /// The addresses of starting tasks, which may not listen yet, for the names in `names`. Tasks of the same service always get these addresses, to find their peers. Other clients get them only if the name has no other address, so that a rolling update loses no request.
     pub starting: BTreeMap<String, Vec<StartingTask>>,
 }
 

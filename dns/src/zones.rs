@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The name in each zone whose addresses are those of the name servers.
+/// The host name of the name servers, relative to each zone.
 pub const SERVER: &str = "skep-dns";
 
 /// The zones by name: in lower case, without a dot at the end.
@@ -58,7 +58,7 @@ impl Zones {
         known.ports.dedup();
     }
 
-    /// `name` is in lower case, and relative to the zone.
+    /// Looks up the records of a name. `name` must be in lower case, and relative to the zone.
     pub fn get(&self, zone: &str, name: &str) -> Option<&Entry> {
         self.0.get(zone)?.get(name)
     }

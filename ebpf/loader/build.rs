@@ -15,7 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let output = root.join("target/ebpf");
     let mut object = output.join("skep-datapath.o");
     let sources = [root.join("ebpf/common/src"), root.join("ebpf/programs/src")];
-    // Cargo takes a missing path for a changed one, and would compile the agent again in every build.
+    // Cargo treats a missing path as changed, and would then recompile the agent in every build.
     let watched = if object.exists() || create_unchanged(&output).is_err() {
         &object
     } else {
@@ -44,7 +44,7 @@ fn create_unchanged(directory: &Path) -> io::Result<()> {
     File::open(directory)?.set_modified(SystemTime::UNIX_EPOCH)
 }
 
-/// An object from other sources would load, and then fail at its maps.
+/// Checks that the object is newer than its sources. A stale object would load, and then fail because its maps differ.
 fn check_fresh(object: &Path, sources: &[PathBuf]) -> Result<(), String> {
     let built = modified(object).ok_or("the eBPF programs are not built")?;
     match sources.iter().find_map(|directory| newer_than(directory, built)) {

@@ -18,7 +18,7 @@ use crate::commands::{
     status, swarm, upgrade, version, volume,
 };
 
-/// The C library's allocator took a tenth of the gateway's CPU time, and a quarter of a busy leader's.
+/// The allocator is mimalloc, because the C library's allocator took a tenth of the gateway's CPU time, and a quarter of a busy leader's.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -78,7 +78,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Config(output) => runtime.block_on(config::run(output.output)),
         Command::Licences(output) => licences::run(output.output),
         Command::Manuals { share } => {
-            // Every package is made with this command, and must contain an agent that can start.
+            // Every package build runs this command, so check here that the packaged agent can start.
             skep_ebpf_loader::check_programs()?;
             man_pages::run(&commands::command(), &share)
         }

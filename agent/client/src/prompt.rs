@@ -25,7 +25,7 @@ fn prompt(question: &str) -> anyhow::Result<String> {
     Ok(line.trim().to_string())
 }
 
-/// Like [`input`], but a terminal does not show what the user types.
+/// Like `prompt`, but turns off the terminal's echo.
 pub fn prompt_hidden(question: &str) -> anyhow::Result<String> {
     let Ok(usual) = tcgetattr(stdin()) else {
         return prompt(question);

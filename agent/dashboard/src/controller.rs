@@ -1,6 +1,4 @@
-//! Serves the dashboard (the web UI in crate `controller/`) while this node is a manager and the dashboard is
-//! on. Also creates the links that `skep ui` prints, and sets how long they are valid.
-//! `control/orchestrator/src/dashboard.rs` defines the settings.
+//! Serves the dashboard (the web UI) while this node is a manager and the dashboard is on. Also creates the links that `skep ui` prints, and limits their lifetime. `control/orchestrator/src/dashboard.rs` defines the settings.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -151,11 +149,10 @@ pub async fn host_name(state: &ClusterState, now: i64) -> Option<String> {
     }
 }
 
-/// Creates a link to this node's dashboard. `time` is its lifetime, such as `8h`. `now` is in Unix seconds.
-/// `own` is this node's address. The host name comes from [`host_name`].
+/// Creates a link to this node's dashboard. The first tuple has this node's address, and the host name from [`host_name`]. `time` is the link's lifetime, such as `8h`. `now` is in Unix seconds.
 ///
 /// # Errors
-/// When the dashboard is off, or the requested link is not allowed.
+/// Fails if the dashboard is off, or if the requested link is not allowed.
 pub fn create_link(
     state: &ClusterState,
     dashboard: &DashboardStatus,
@@ -204,7 +201,7 @@ pub fn create_link(
     })
 }
 
-/// The `host:port` at which browsers reach the dashboard. `own` is this node's address.
+/// Returns the `host:port` at which browsers reach the dashboard on this node.
 fn authority(listen: SocketAddr, own: &str) -> String {
     let port = listen.port();
     match listen.ip() {

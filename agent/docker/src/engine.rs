@@ -1,6 +1,4 @@
-//! Calls the node's Docker Engine. Sets the timeouts and API versions, and has the error messages for an
-//! Engine that does not answer. Also reads the Engine's platform, CPUs, memory, labels, plugins and generic
-//! resources for the node's report.
+//! The client for the node's Docker Engine. Defines the timeouts, the API versions and the errors for an unresponsive Engine. Also reads the Engine's platform, CPUs, memory, labels, plugins and generic resources for the node's report.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -70,7 +68,7 @@ pub enum EngineError {
 }
 
 impl EngineError {
-    /// The Engine's HTTP status, if it answered.
+    /// The HTTP status, if the Engine responded.
     pub fn status(&self) -> Option<u16> {
         match self {
             EngineError::Refused { status, .. } => Some(*status),
@@ -86,19 +84,19 @@ pub struct EngineInfo {
     /// Containers keep running while the Engine restarts.
     pub live_restore: bool,
     pub storage_driver: String,
-    /// Where images and containers are.
+    /// The directory in which the Engine stores images and containers.
     pub data_root: PathBuf,
     /// The kernel can limit the memory of containers.
     pub limits_memory: bool,
     pub description: NodeDescription,
 }
 
-/// Something happened to a container.
+/// A container event from the Engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerEvent {
     pub container_id: String,
     pub action: String,
-    /// Empty for a plain container.
+    /// Empty if the container does not belong to a task.
     pub task_id: String,
     /// Set only for a `die` event.
     pub exit_code: Option<i64>,
@@ -148,7 +146,7 @@ impl Engine {
     /// Negotiates the API version. Call it whenever the Engine may have been replaced.
     ///
     /// # Errors
-    /// [`EngineError`]; the version stays as it was.
+    /// Returns an [`EngineError`] if the call fails. The version is then unchanged.
     pub async fn negotiate(&self) -> Result<(), EngineError> {
         let docker = self.client("ask the version of", "the Docker Engine")?;
         let version = with_timeout(
@@ -215,9 +213,7 @@ impl Engine {
         })
     }
 
-    /// Makes the Engine discover the volume plugins that registered through a file. It loads plugins on first
-    /// use, and listing volumes uses each one. This also discovers network drivers, including ours, so a
-    /// stale plugin file does not delay later lists.
+    /// Makes the Engine discover the volume plugins that registered through a file. The Engine loads plugins on first use, and listing volumes uses every plugin. The call also discovers network drivers, including Skep's, so that a stale plugin file does not delay later list calls.
     pub async fn discover_volume_drivers(&self) -> Result<(), EngineError> {
         let docker = self.client("find drivers of", "the Docker Engine")?;
         let none = HashMap::from([("name", vec!["no volume has this name"])]);
@@ -227,8 +223,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Ids of all containers, stopped ones included; only those with `label` (`key` or `key=value`) if it is
-    /// given.
+    /// Returns the ids of all containers, including stopped ones. `label` (`key` or `key=value`) is an optional filter.
     pub async fn container_ids(&self, label: Option<&str>) -> Result<Vec<String>, EngineError> {
         let list = self.list(true, label.map(|label| ("label", label))).await?;
         Ok(list.into_iter().filter_map(|c| c.id).collect())
@@ -248,7 +243,7 @@ impl Engine {
             .collect())
     }
 
-    /// Name and id of each service of the Engine's own swarm. Only its managers answer.
+    /// Returns the name and id of each service in the Engine's built-in Swarm mode. Works only on a Swarm manager.
     pub async fn swarm_services(&self) -> Result<Vec<(String, String)>, EngineError> {
         let docker = self.client("list", "services")?;
         let call = docker.list_services(None::<ListServicesOptions>);
@@ -373,7 +368,7 @@ impl Engine {
     /// others.
     ///
     /// # Errors
-    /// The first error. The other networks are still tried.
+    /// Returns the first error, after trying all networks.
     pub async fn connect(
         &self,
         id: &str,
@@ -540,9 +535,7 @@ fn engine_error(operation: &'static str, object: &str, source: BollardError) -> 
     }
 }
 
-/// Lists the plugins as `Type/Name` in Swarm's order, including the overlay driver (moby
-/// daemon/cluster/executor/container/executor.go `Describe`). The Engine lists that driver under Skep's name,
-/// and only once it has a network.
+/// Lists the plugins as `Type/Name` in Swarm's order (moby daemon/cluster/executor/container/executor.go `Describe`). Always adds the overlay driver, because the Engine lists it under Skep's name, and only once the driver has a network.
 fn plugins(info: PluginsInfo) -> Vec<String> {
     let kinds = [
         ("Authorization", info.authorization),

@@ -70,7 +70,7 @@ impl GatewayFiles {
         fs::rename(&new, &installed).on_file("put in place", &installed)
     }
 
-    /// For `HostConfig.Binds`.
+    /// Returns the entries for `HostConfig.Binds`.
     pub fn binds(&self) -> [String; 2] {
         let parent_dir = |path: &str| {
             Path::new(path)

@@ -1,6 +1,4 @@
-//! Removes what Docker's own Swarm mode leaves on a host, and what would disturb Skep there: the namespaces
-//! of overlay networks, and the NAT rules of published ports. dockerd often exits before it has removed them,
-//! and never removes them outside of Swarm mode.
+//! Removes leftovers of Docker's Swarm mode that would interfere with Skep: the namespaces of overlay networks, and the NAT rules of published ports. dockerd often exits before it has removed them, and never removes them outside of Swarm mode.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,7 +14,7 @@ const CHAIN: &str = "DOCKER-INGRESS";
 /// Returns the names of what was removed. The Engine must not be in Swarm mode.
 ///
 /// # Errors
-/// When a leftover cannot be removed.
+/// Fails if a leftover cannot be removed.
 pub async fn remove_leftovers() -> anyhow::Result<Vec<String>> {
     let mut removed = remove_overlays()?;
     if flush_port_rules().await? {
@@ -25,8 +23,7 @@ pub async fn remove_leftovers() -> anyhow::Result<Vec<String>> {
     Ok(removed)
 }
 
-/// The VXLAN device in an overlay's namespace holds UDP 4789 of the host, and Skep's own device cannot come
-/// up.
+/// Removes the namespaces of Swarm's overlays. Their VXLAN devices hold the host's UDP port 4789, which keeps Skep's device from coming up.
 fn remove_overlays() -> anyhow::Result<Vec<String>> {
     let entries = match fs::read_dir(NETNS_DIR) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -40,11 +37,11 @@ fn remove_overlays() -> anyhow::Result<Vec<String>> {
         }
         let path = entry.path();
         match umount2(&path, MntFlags::MNT_DETACH) {
-            // The namespace has ended, and Docker removes its file later.
+            // The namespace no longer exists. Docker removes its file later.
             Err(Errno::EINVAL | Errno::ENOENT) => continue,
             result => result.with_context(|| format!("unmount {}", path.display()))?,
         }
-        // Removing the file also ends copies of the mount in other mount namespaces.
+        // Removing the file also detaches copies of the mount in other mount namespaces.
         fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
         removed.push(path.display().to_string());
     }
@@ -58,7 +55,7 @@ fn is_overlay(name: &str) -> bool {
         .is_some_and(|(counter, _)| counter.parse::<u32>().is_ok())
 }
 
-/// The rules send connections to an address that no longer exists. Returns whether there were any.
+/// Flushes Swarm's NAT rules, which point to an address that no longer exists. Returns whether there were any rules.
 async fn flush_port_rules() -> anyhow::Result<bool> {
     let iptables = |action: &str| {
         Command::new("iptables")

@@ -45,7 +45,7 @@ impl TaskFiles {
     /// Writes the files to a new tmpfs for the task, replacing an earlier one.
     ///
     /// # Errors
-    /// [`FileError`]. The next call, or [`TaskFiles::remove`], removes what was written so far.
+    /// Returns a [`FileError`] if a step fails. The next call, or [`TaskFiles::remove`], cleans up the partial result.
     pub fn write(
         &self,
         task_id: &str,
@@ -122,7 +122,7 @@ fn write_file(path: &Path, file: &SecretFile, remap: UsernsRemap) -> std::io::Re
 }
 
 fn remove(directory: &Path) -> Result<(), FileError> {
-    // Containers that still run keep what they have open.
+    // The unmount is lazy, so running containers keep their open files.
     while umount2(directory, MntFlags::MNT_DETACH).is_ok() {}
     default_if_not_found(fs::remove_dir_all(directory)).on_file("remove", directory)
 }

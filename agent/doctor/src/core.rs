@@ -4,11 +4,11 @@
 //! - [`engine`]: Docker's version and settings.
 //! - [`host`]: kernel, file systems, disks, time, routes, ports in use, the node's certificate.
 //! - [`firewall`]: closed ports, `DOCKER-USER`, mixed variants of iptables.
-//! - [`opening`]: the commands that open ports.
-//! - [`packets`]: whether a firewall lets a packet pass.
-//! - [`iptables`], [`nft`]: read a firewall's rules.
-//! - [`known`]: what the running agent adds.
-//! - [`report`]: what is printed.
+//! - [`open_ports`]: the commands that open ports.
+//! - [`rule_eval`]: whether a firewall lets a packet pass.
+//! - [`iptables`], [`nft`]: parse a firewall's rules.
+//! - [`agent_report`]: the data from the running agent.
+//! - [`report`]: the output.
 
 pub mod agent_report;
 pub mod engine;

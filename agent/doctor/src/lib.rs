@@ -1,7 +1,4 @@
-//! `skep doctor`: looks for faults that stop or slow this node, and says how to fix each. Defines the
-//! command's options and exit codes, and the ports that must be open. Sets the delay before progress is
-//! shown. `core/` defines the faults, and `agent/node/src/daemon/findings.rs` adds the faults that the
-//! running agent has found. `docs/reference/troubleshooting.md` explains each finding.
+//! `skep doctor`: finds problems that stop or slow down this node, and says how to fix each one. This file defines the command's options and exit codes, and the ports that must be open. `core/` has the checks, and `agent/node/src/daemon/findings.rs` adds the running agent's findings. `docs/reference/troubleshooting.md` explains each finding.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -49,7 +46,7 @@ pub struct Options {
 /// Prints the findings. As with `linkerd check`, warnings alone do not fail the command.
 ///
 /// # Errors
-/// A finding is an error, or the checks could not run.
+/// Fails if a finding has the severity `Error`, or if the checks could not run.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("only root can read the firewall and the state of this node: use sudo skep doctor");
@@ -158,7 +155,7 @@ async fn firewall_facts(
     })
 }
 
-/// The interface with this node's address, or else that of the default route.
+/// Returns the interface that has this node's address. Outside a swarm, returns the interface of the default route.
 async fn uplink(agent_report: &AgentReport) -> anyhow::Result<String> {
     let address = match &agent_report.member {
         Some(member) => member.address,
@@ -175,7 +172,7 @@ async fn uplink(agent_report: &AgentReport) -> anyhow::Result<String> {
         .unwrap_or_default())
 }
 
-/// The ports that must be open. A host that is in no swarm may become a manager.
+/// Returns the ports that must be open. A host that is not in a swarm is treated as a future manager.
 fn required_ports(member: Option<&MemberInfo>) -> Vec<(&'static str, u16)> {
     let mut ports = Vec::new();
     // Only IPv4 rules are read. The agent's connectivity tests name the ports that are closed for IPv6.

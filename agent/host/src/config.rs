@@ -41,7 +41,7 @@ pub fn path() -> PathBuf {
 }
 
 impl ConfigFile {
-    /// A host without the file uses the defaults.
+    /// Reads the configuration file. If the default file does not exist, all settings keep their defaults.
     ///
     /// # Errors
     /// The file cannot be read, or is invalid. The error lists every mistake with its line.
@@ -160,7 +160,7 @@ impl ConfigFile {
     /// The settings of an agent that is started without options and environment variables.
     ///
     /// # Errors
-    /// Never: the file was checked when it was read.
+    /// Does not fail in practice, because the file was validated when it was read.
     pub fn settings_without_overrides(&self) -> anyhow::Result<Vec<Setting>> {
         let matches = self
             .apply_defaults(Command::new("skep").subcommand(agent_command()))

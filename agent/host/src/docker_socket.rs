@@ -20,8 +20,7 @@ pub fn is_taken() -> bool {
     Path::new(DROP_IN).exists()
 }
 
-/// Returns the Docker Engine's socket on this host. `configured` is the path that the agent was started with.
-/// It is overridden if Skep owns that socket, because the agent would call itself.
+/// Returns the Docker Engine's socket on this host. `configured` is the path that the agent was started with. That path is ignored if Skep has taken it over, because the agent would otherwise call itself.
 pub fn engine_socket(configured: Option<&Path>) -> PathBuf {
     let is_default =
         configured.is_none_or(|path| DEFAULT_SOCKET_PATHS.iter().any(|plain| path == Path::new(plain)));
@@ -32,8 +31,7 @@ pub fn engine_socket(configured: Option<&Path>) -> PathBuf {
     }
 }
 
-/// The sockets for containers that mount Docker's socket. Prefers the relay's socket, which survives restarts
-/// of the agent; the agent's own does not.
+/// Returns the sockets for containers that mount Docker's socket. Prefers the relay's socket over the agent's, because only the relay's survives agent restarts.
 pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
     let skep = if engine == Path::new(ENGINE_SOCKET) {
         Path::new(DEFAULT_SOCKET)

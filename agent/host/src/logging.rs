@@ -44,7 +44,7 @@ fn log_filter(text: &str) -> Result<String, String> {
 /// Logs to standard error from now on.
 ///
 /// # Errors
-/// When the filter is wrong.
+/// Fails if the filter is invalid.
 pub fn init(log: &LogOptions) -> anyhow::Result<()> {
     tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_new(&log.filter)?)

@@ -1,7 +1,4 @@
-//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `engine/rescue.rs`
-//! implements `rescue`. For a single host, `engine/in_place.rs` implements `run`, `engine/undo.rs` implements
-//! `undo`, and `engine/progress.rs` implements `status`. `engine/multi_host.rs` does the same for several
-//! hosts. The crate `skep-migrate` reads and translates the old swarm.
+//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `engine/rescue.rs` implements `rescue`. For a single host, `engine/in_place.rs` implements `run`, `engine/undo.rs` implements `undo`, and `engine/progress.rs` implements `status`. `engine/multi_host.rs` does the same for several hosts. The module `core` parses and translates the old swarm.
 
 mod common;
 mod downtime;
@@ -106,7 +103,7 @@ pub enum MigrateCommand {
 }
 
 /// # Errors
-/// When the old swarm cannot be read, the user does not agree, or a step fails.
+/// Fails if the old swarm cannot be read, the user declines, or a step fails.
 pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
     if !matches!(
         command,

@@ -1,10 +1,7 @@
 //! Forwards connections to other hosts while a swarm migrates from Docker Swarm to Skep, so that every host
 //! serves every port.
 //!
-//! `skep migrate` calls [`set`] and [`clear`] on each host. They send a request to the agent's task in
-//! [`server`], which also runs next to an Engine in Swarm mode. [`forwarder`] applies the rules of
-//! `agent/network/src/core/port_forwarding/`, and `test` finds dead hosts. [`redeploy_check`] finds services
-//! that were deployed in Docker Swarm again after their migration.
+//! `skep migrate` calls [`set`] and [`clear`] on each host. They send a request to the agent's task in [`server`], which runs even while the Engine is in Swarm mode. [`forwarder`] applies the rules of `agent/network/src/core/port_forwarding/`, and `health_check` finds dead hosts. [`redeploy_check`] finds services that were deployed in Docker Swarm again after their migration.
 
 pub mod forwarder;
 mod health_check;
@@ -40,7 +37,7 @@ pub fn socket_path(api_socket: &Path) -> PathBuf {
 /// warnings for the user.
 ///
 /// # Errors
-/// When the table is invalid, the agent does not respond, or the rules cannot be applied.
+/// Fails if the table is invalid, the agent does not respond, or the rules cannot be applied.
 pub async fn set(table: &ForwardingTable, own: Ipv4Addr) -> anyhow::Result<Vec<String>> {
     let table = table.clone();
     let host = HostTable { own, table };
@@ -60,7 +57,7 @@ pub async fn set(table: &ForwardingTable, own: Ipv4Addr) -> anyhow::Result<Vec<S
 /// host end.
 ///
 /// # Errors
-/// When the rules or the stored table cannot be removed.
+/// Fails if the rules or the stored table cannot be removed.
 pub async fn clear() -> anyhow::Result<()> {
     if send_request(None).await.is_err() {
         forwarder::remove(&state_dir()?).await?;
@@ -75,7 +72,7 @@ pub async fn clear() -> anyhow::Result<()> {
 /// Returns a notice for the user if this host takes part in a multi-host migration.
 ///
 /// # Errors
-/// When the stored table cannot be read, for example by a user other than root.
+/// Fails if the stored table cannot be read, for example by a user other than root.
 pub fn migration_notice() -> anyhow::Result<Option<String>> {
     let host = PortForwardingFile::new(&state_dir()?).load()?;
     Ok(host.map(|host| {

@@ -194,7 +194,7 @@ async fn store_alert_state(
         .map(drop)
 }
 
-/// For `skep alert ls`.
+/// Returns the status for `skep alert ls`.
 pub async fn list(manager: &Manager, now: i64) -> Result<AlertStatus, ControlError> {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// The Docker Engine's data directory, and the time when the Engine reported it.
 pub type DataRoot = Arc<Mutex<Option<(Instant, PathBuf)>>>;
 
-/// The sources that exist whether or not the node is in a swarm.
+/// The data sources that exist whether or not the node is in a swarm.
 #[derive(Clone)]
 pub struct HostContext {
     pub state_dir: PathBuf,
@@ -22,7 +22,7 @@ pub struct HostContext {
     pub clock: Clock,
 }
 
-/// The sources that exist while the node is in a swarm.
+/// The data sources that exist only while the node is in a swarm.
 #[derive(Clone)]
 pub struct NodeContext {
     pub node_id: String,

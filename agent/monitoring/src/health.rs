@@ -25,7 +25,7 @@ pub struct Cache {
     routes: Option<Table>,
 }
 
-/// The facts that every manager has. No disks are measured. `now`: Unix seconds.
+/// Gathers the facts that every manager has. Disks are not measured. `now` is in Unix seconds.
 pub fn gather_facts(manager: &Manager, state: &ClusterState, cache: &mut Cache, now: i64) -> Observations {
     let raft_ids = state.nodes.values().map(|node| node.raft_id);
     // Without a gateway no certificate is in use, so none can cause a health issue.
@@ -71,8 +71,7 @@ pub fn all(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
     [find(state, facts), recorded_issues(state)].concat()
 }
 
-/// Converts the health issues to findings for node `own_id`. Omits its own problems and disks, because the
-/// node has newer details on them.
+/// Converts the health issues to findings for the local node. Omits issues about that node and its disks, because the node itself has newer details.
 pub fn to_findings(mut faults: Vec<HealthIssue>, own_id: &str) -> Vec<Finding> {
     faults.retain(|fault| !fault.matches("node", own_id) && !fault.matches("disk-full", own_id));
     let findings = faults.into_iter().map(|fault| fault.finding);

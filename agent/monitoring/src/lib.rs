@@ -1,7 +1,7 @@
 //! Observes a node and its swarm.
 //!
-//! - [`measure`] reads the resource usage of the host and its tasks, for `skep stats` and the dashboard.
-//! - [`faults`] collects the swarm's health issues, for `skep status`.
+//! - [`stats`] reads the resource usage of the host and its tasks, for `skep stats` and the dashboard.
+//! - [`health`] collects the swarm's health issues, for `skep status`.
 //! - [`metrics`] serves both to Prometheus.
 //! - [`alerts`] sends health issues to a webhook. It runs only on the leader.
 

@@ -5,10 +5,9 @@
 //! | `/metrics` | this node, and the tasks on it by service: [`core::node`] |
 //! | `/metrics/swarm` | on managers: nodes, services, managers, certificates: [`core::swarm`] |
 //! | `/metrics/cadvisor` | the cAdvisor metrics that existing dashboards use: [`core::cadvisor`] |
-//! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::readers`] |
+//! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::access`] |
 //!
-//! Nothing is counted while metrics are off. `control/orchestrator/src/metrics.rs` defines the setting. If
-//! the port is in use, this file decides when to try it again.
+//! Nothing is counted while metrics are off. `control/orchestrator/src/metrics.rs` defines the setting. If the port is in use, binding is retried periodically.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -99,7 +98,7 @@ async fn serve(
     }
 }
 
-/// What `skep metrics` shows.
+/// Returns the status for `skep metrics`.
 pub fn shown(context: &NodeContext, error: Option<String>) -> MetricsStatus {
     let settings = settings(&context.desired.borrow());
     MetricsStatus {

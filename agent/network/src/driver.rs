@@ -67,11 +67,11 @@ pub enum DriverError {
     File(#[from] FileError),
 }
 
-/// What the driver needs from a running network.
+/// The channels through which the driver uses the running data plane.
 #[derive(Debug, Clone)]
 pub struct DataPlaneHandle {
     pub desired: watch::Receiver<DesiredNetworkState>,
-    /// Asks the network reconciler to apply the current state. It responds once that state is in the kernel.
+    /// Sends requests to the network reconciler to apply the current state. The reconciler responds once that state is in the kernel.
     pub apply: mpsc::Sender<ApplyRequest>,
     /// MTU of containers' interfaces, in bytes.
     pub mtu: watch::Receiver<u32>,
@@ -337,7 +337,7 @@ impl Driver {
     /// Records an Engine network that is new, or that is missing from the records.
     ///
     /// # Errors
-    /// When the network does not stand for an overlay, or the records cannot be saved.
+    /// When the network does not represent an overlay, or the records cannot be saved.
     pub async fn register_network(
         &self,
         request: &driver_protocol::CreateNetwork,

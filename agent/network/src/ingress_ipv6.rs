@@ -22,7 +22,7 @@ use crate::core::records::ConnectedEndpoint;
 use crate::io::links::Links;
 use crate::io::sandbox;
 
-/// A server may open its ports long after its container has started.
+/// How often listening sockets are checked. A server may open its ports long after its container has started.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Socket tables can be large, so a check is followed by a pause of this many times its duration.
 const PAUSE_FACTOR: u32 = 20;
@@ -40,7 +40,7 @@ pub struct IngressIpv6 {
 }
 
 impl IngressIpv6 {
-    /// The `existing` endpoints may have got their address from an earlier agent.
+    /// The state of the `existing` endpoints starts as unknown, because an earlier agent may have configured their addresses.
     pub fn new(existing: &BTreeMap<String, ConnectedEndpoint>) -> Self {
         let samples = watch::Sender::default();
         let (sender, warnings) = watch::channel(Vec::new());
@@ -53,8 +53,7 @@ impl IngressIpv6 {
         }
     }
 
-    /// Adds and removes addresses, and returns `locals` with them. The data plane must be updated afterwards,
-    /// so that no client reaches a new task before the task has its address.
+    /// Adds and removes IPv6 addresses, and returns a copy of `locals` that includes these addresses. The data plane must be updated afterwards, so that no client reaches a new task before the task has its address.
     pub async fn sync(
         &mut self,
         items: &Assignments,

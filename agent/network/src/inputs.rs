@@ -15,10 +15,9 @@ use tokio::sync::watch;
 /// The settings that stay the same while the node is in its swarm.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
-    /// Folder for files that must survive a reboot.
+    /// The directory for files that must survive a reboot.
     pub state_dir: PathBuf,
-    /// The folder for files that a reboot may remove: the namespace of encrypted networks, and the WireGuard
-    /// control sockets.
+    /// The directory for files that a reboot may remove: the namespace of encrypted networks, and the WireGuard control sockets.
     pub run_dir: PathBuf,
     /// This node's directory for pinned eBPF objects, on a bpffs.
     pub pin_dir: PathBuf,
@@ -46,8 +45,8 @@ pub struct NetworkConfig {
 #[derive(Debug, Clone, Default)]
 pub struct DesiredNetworkState {
     pub items: Arc<Assignments>,
-    /// Raft index of `items`.
+    /// The Raft index of `assignments`.
     pub index: u64,
-    /// The hashes of this node's ended tasks. `items` may still list these tasks.
+    /// The hashes of this node's ended tasks. `assignments` may still list these tasks.
     pub ended_tasks: Arc<BTreeSet<u64>>,
 }

@@ -11,7 +11,7 @@
 //! - [`floating_ip`] puts floating IPs on interfaces, and moves them in clouds.
 //! - [`gateway`] configures this node's HTTP gateway.
 //! - [`tunnel`] maintains the WireGuard devices of encrypted networks.
-//! - [`resolvers`] serves DNS inside containers, and [`reach`] tests the paths to other nodes.
+//! - [`resolvers`] serves DNS inside containers, and [`connectivity`] tests the paths to other nodes.
 
 mod bridges;
 pub mod connectivity;
@@ -153,8 +153,7 @@ impl Network {
         self.reports.outage.clone()
     }
 
-    /// Whether each node is alive, by node index. A node counts as dead while it does not answer the probes
-    /// of several peers.
+    /// Whether each node is alive, by node index. A node counts as dead while it does not respond to the probes of several peers.
     pub fn alive(&self) -> watch::Receiver<Arc<BTreeMap<u32, bool>>> {
         self.probe.alive.clone()
     }
@@ -170,19 +169,18 @@ impl Network {
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
-    /// A probe may arrive from an address other than its sender's known address. Returns these unexpected
-    /// source addresses.
+    /// Returns the unexpected source addresses of probes: those that differ from the sender's known address.
     pub fn unexpected_sources(&self) -> Vec<IpAddr> {
         let faults = self.probe.troubles.borrow();
         faults.values().filter_map(|trouble| trouble.source).collect()
     }
 
-    /// The node that currently holds each floating IP, by the address's index.
+    /// The active node of each floating IP, by the address's index.
     pub fn floating_ip_owners(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
         self.probe.held.clone()
     }
 
-    /// The cloud provider's view of the addresses that this node holds. `None` without an ingress hook.
+    /// The cloud provider's view of the floating IPs that are active on this node. `None` without an ingress hook.
     pub fn provider(&self) -> Option<watch::Receiver<provider::Statuses>> {
         self.provider.clone()
     }

@@ -2,11 +2,7 @@
 //! `skep status` such as "published port ... does not work on this node" come from here. `core/tables.rs`
 //! decides which tasks get connections.
 //!
-//! The network reconciler owns the data plane. It reads the desired state, node liveness, the ended tasks,
-//! the driver's endpoints and the node's interfaces. It updates the eBPF maps, the firewall, the port
-//! reservations, the DNS table and the probes' peer list. Any change triggers one full update. A failed
-//! update is retried at the next tick. Liveness does not wait for an update, because the probes write it to
-//! the kernel at once: see [`crate::ingress::io::sink`].
+//! The network reconciler owns the data plane. It reads the desired state, node liveness, the ended tasks, the driver's endpoints and the node's interfaces. It updates the eBPF maps, the firewall, the port reservations, the DNS table and the probes' peer list. Any change triggers one full update. A failed update is retried at the next tick. Liveness does not wait for an update, because the probes write it to the kernel at once: see [`crate::floating_ip::io::probe_sink`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -158,7 +154,7 @@ pub struct NetworkReconciler {
     pub flows: Arc<FlowTables>,
     /// The warning that the flow table is nearly full.
     pub flow_pressure: watch::Sender<Option<Problem>>,
-    /// Each update makes the node announce its displaced flows.
+    /// Each notification on this channel makes the node announce its displaced flows.
     pub routes: watch::Sender<Arc<FlowRoutes>>,
     pub routes_problem: watch::Sender<Option<Problem>>,
     /// The nodes' liveness at the last update.

@@ -274,7 +274,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Removes the WireGuard devices whose slot is not in `kept`.
+    /// Removes the WireGuard devices whose slot is not in `active`.
     async fn remove_devices_except(&mut self, kept: &[u32]) -> Result<(), TunnelError> {
         for slot in [0, 1] {
             if !kept.contains(&slot) {

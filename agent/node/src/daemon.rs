@@ -64,7 +64,7 @@ enum State {
     Member(MemberChannels),
 }
 
-/// Shared by the API, the signal handler and a background join. Clones share the state.
+/// The node's daemon. The API, the signal handler and a background join share it. Clones share the state.
 #[derive(Clone)]
 pub struct Daemon {
     context: AgentContext,
@@ -137,7 +137,7 @@ impl Daemon {
         self.state.send_replace(State::Pending(String::new()));
     }
 
-    /// Waits until this node's manager runs, if it has one. Waits only shortly after the agent's start.
+    /// Waits until this node's manager runs, if it has one. Waits only within `MANAGER_START_TIMEOUT` of the agent's start.
     async fn wait_for_manager(&self) {
         let mut state = self.state.subscribe();
         let started = async {
@@ -166,7 +166,7 @@ impl Daemon {
     /// Stops the membership's async tasks. Containers, tables and forwarding stay in place.
     pub async fn shut_down(&self) {
         let member = self.lock_member().await.take();
-        // `Inactive` would say that the node has left its swarm.
+        // The state is not set to `Inactive`, because that would mean that the node has left its swarm.
         self.state.send_replace(State::Pending(String::new()));
         if let Some(member) = member {
             for error in member.stop(false).await {

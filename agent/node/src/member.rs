@@ -45,11 +45,11 @@ pub struct StartParams {
     pub unlock_key: Option<UnlockKey>,
     /// Routable address of this node, without port.
     pub address: String,
-    /// `host:port` of its manager, if it is or becomes one.
+    /// The `host:port` of this node's manager, if the node is or becomes one.
     pub advertise: String,
     pub data_path_address: String,
     pub description: Option<NodeDescription>,
-    /// From the assignment cache, or empty.
+    /// The initial desired state. It comes from the assignment cache, or is empty.
     pub desired: DesiredState,
 }
 

@@ -23,7 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, sink};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long after the agent goes down requests wait for it. Later requests go to the Engine at once.
+/// Requests wait for the agent for this long after it goes down. Later requests go to the Engine at once.
 const AGENT_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Same limit as Docker's (Go's `DefaultMaxHeaderBytes`).
@@ -47,7 +47,7 @@ pub struct Relay {
 /// Serves the socket that systemd passes as standard input.
 ///
 /// # Errors
-/// When standard input is no Unix socket.
+/// When standard input is not a Unix socket.
 pub async fn run(agent: PathBuf, engine: PathBuf) -> anyhow::Result<()> {
     let socket = std::os::unix::net::UnixListener::from(stdin().as_fd().try_clone_to_owned()?);
     socket.local_addr().context("standard input is no Unix socket")?;
@@ -149,7 +149,7 @@ impl Relay {
         down_since.get_or_insert_with(Instant::now).elapsed()
     }
 
-    /// Resets the downtime when the agent is back. It may come back and go down again between two requests.
+    /// Resets the downtime when the agent is back. This needs a task, because the agent may come back and go down again between two requests.
     async fn watch_for_recovery(self: Arc<Relay>) {
         while UnixStream::connect(&self.agent).await.is_err() {
             sleep(RETRY_DELAY).await;
@@ -179,7 +179,7 @@ async fn read_head(client: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// The path that a request asks for.
+/// Returns the path in the request line.
 fn request_target(request: &[u8]) -> &str {
     let line = request.split(|&byte| byte == b'\r').next().unwrap_or_default();
     let line = std::str::from_utf8(line).unwrap_or_default();

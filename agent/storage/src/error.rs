@@ -2,7 +2,7 @@
 
 use rustix::io::Errno;
 
-/// The alias keeps serde from borrowing these fields from its input.
+/// Using an alias keeps serde from trying to borrow `&'static str` fields from its input.
 type StaticStr = &'static str;
 
 /// The reason why a transfer failed. Each message is a complete user-facing clause. A side that fails sends

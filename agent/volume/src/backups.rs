@@ -47,7 +47,7 @@ use scratch::Scratch;
 /// How often the leader checks for backups that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The managers refuse long reports.
+/// The max length of a report's text. The managers reject long reports.
 const MAX_REPORT_CHARS: usize = 1500;
 
 /// Runs while the node is in a swarm.
@@ -75,7 +75,7 @@ async fn start_due(manager: Arc<Manager>, clock: Clock) {
     }
 }
 
-/// Runs `start` for each job. Runs `sweep` at first and after each job, until it succeeds.
+/// Runs `start` for each job. Runs `sweep` at startup and after each job ends, and retries it until it succeeds.
 async fn reconcile<J, S>(
     mut desired: watch::Receiver<DesiredState>,
     start: impl Fn(watch::Receiver<VolumeJobAssignment>) -> J,

@@ -1,4 +1,4 @@
-//! What the volume controllers need from their node.
+//! The node's settings and channels, as the volume controllers use them.
 
 use std::path::PathBuf;
 use std::sync::Arc;

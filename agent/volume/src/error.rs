@@ -21,7 +21,7 @@ const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 pub struct VolumeError {
     /// The message for users.
     pub text: String,
-    /// A retry may succeed without any repair.
+    /// Whether a retry may succeed without any intervention.
     pub is_transient: bool,
 }
 

@@ -35,7 +35,7 @@ const FREEZER_FILE_V2: &str = "cgroup.freeze";
 /// Extra time for the guard to start and to exit.
 const GUARD_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// The file that freezes a container with all of its processes. `None`: the container has ended.
+/// Returns the cgroup file that freezes all processes of a container, or `None` if the container has exited.
 fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, VolumeError> {
     let path = PathBuf::from(format!("/proc/{pid}/cgroup"));
     let Some(groups) = if_found(fs::read_to_string(&path)).on_file("read", &path)? else {
@@ -164,8 +164,7 @@ impl Freezer {
         Freezer { run_dir, lock }
     }
 
-    /// Runs `work` while the containers are frozen, and returns for how long they were. `None`: they were
-    /// thawed before the work was done.
+    /// Runs `work` while the containers are frozen, and returns the duration of the freeze. Returns `None` if the containers were thawed before the work was done.
     pub async fn while_frozen(
         &self,
         freezer_files: &[PathBuf],
@@ -231,11 +230,10 @@ async fn with_guard(
         .unwrap_or(Ok(None))
 }
 
-/// `skep volume freeze`: the guard. Its exit code is 0 only if the containers stayed frozen until its input
-/// ended.
+/// Runs the guard process (`skep volume freeze`). Its exit code is 0 only if the containers stayed frozen until its input ended.
 ///
 /// # Errors
-/// The guard cannot watch for signals. Nothing was frozen then.
+/// Fails, before freezing anything, if the signal handlers cannot be installed.
 pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -265,6 +263,6 @@ pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result
     if let Some(error) = failure {
         drop(writeln!(io::stdout(), "{error}"));
     }
-    // Returning would wait for the thread that reads stdin.
+    // Exit directly, because returning would wait for the thread that reads stdin.
     std::process::exit(i32::from(!(is_in_time && is_thawed)))
 }

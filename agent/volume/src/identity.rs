@@ -1,5 +1,4 @@
-//! The identity of this node's volumes. The managers' rules are in
-//! `control/orchestrator/src/volume_data/records.rs`. This file tells the managers which data the node has.
+//! Tracks the identity of this node's volumes, and reports to the managers which data the node has. The managers' rules are in `control/orchestrator/src/volume_data/records.rs`.
 //!
 //! - `marker.rs` stores a volume's id and generation beside its data, and `local/verify.rs` compares them
 //!   with the managers' record.
@@ -27,12 +26,11 @@ use crate::local::store::Store;
 
 /// The time between two scans while all volumes are in place.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
-/// The time between two scans while a volume lacks its data. The data may return, as when a disk is mounted
-/// late.
+/// The time between two scans while a volume lacks its data. The data may reappear, for example when a disk is mounted late.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after an error, and while the managers' records differ from the report.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Limits the size of a report.
+/// The max number of markers in one report.
 const MAX_MARKERS: usize = 1024;
 
 /// The I/O operations of [`report_loop`].
@@ -121,7 +119,7 @@ async fn report_loop(
     }
 }
 
-/// Sends a report unless the managers have it. Returns the time until the next scan.
+/// Scans the volumes, and sends a report unless the managers are up to date. Returns the time until the next scan.
 async fn report(
     host: &impl Host,
     items: &Assignments,
@@ -150,8 +148,7 @@ struct Node {
 }
 
 impl Node {
-    /// Returns the volume's state. Also marks data that a move or a restore has installed, because no task
-    /// may start that would do so.
+    /// Returns the volume's state. Also writes the marker for data that a move or a restore has installed. Starting a task would write it too, but there may be no task to start.
     async fn state(&self, item: &VolumeAssignment) -> Result<VolumeState, VolumeError> {
         let name = &item.expected.name;
         let disk = match crate::local::verify::inspect(&self.store, name).await? {

@@ -119,7 +119,7 @@ async fn volume_dirs(store: &Store, item: &LeaseAssignment) -> Result<Option<Vec
     Ok(dirs.into_iter().collect())
 }
 
-/// The watchdog of an earlier run of the agent may still be there.
+/// Starts the watchdog unless one is running. A watchdog from an earlier run of the agent may still be running.
 fn start_watchdog(
     context: &NodeContext,
     files: &Files,
@@ -139,7 +139,7 @@ fn start_watchdog(
     Ok(())
 }
 
-/// Tells the managers which epochs the watchdog has armed, and which leases the witnesses do not renew.
+/// Reports to the managers which epochs the watchdog has armed, and which leases the witnesses are not renewing.
 async fn report(context: &NodeContext, files: &Files, desired: &DesiredState) -> Result<(), VolumeError> {
     let (armed, state) = in_place(|| Ok::<_, VolumeError>((files.armed()?, files.state()?)))?;
     for item in desired

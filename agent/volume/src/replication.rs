@@ -43,7 +43,7 @@ use store::StandbyStore;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const BACKOFF_FACTOR: u32 = 50;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
-/// The managers refuse long reports.
+/// The max length of a reported error. The managers reject long reports.
 const MAX_ERROR_CHARS: usize = 1000;
 
 /// Runs while the node is in a swarm.
@@ -91,8 +91,7 @@ fn generation_of(items: &Assignments) -> u64 {
     items.swarm.as_ref().map_or(0, |swarm| swarm.generation)
 }
 
-/// Runs `start` for each replication, with the swarm's generation. Runs `sweep` periodically, and with the
-/// ids of the replications that the managers have dropped.
+/// Runs `start` for each replication, passing the swarm's generation. Runs `sweep` periodically and whenever the managers drop replications, passing the dropped ids.
 async fn reconcile<C, S>(
     mut desired: watch::Receiver<DesiredState>,
     start: impl Fn(u64, watch::Receiver<ReplicationAssignment>) -> C,

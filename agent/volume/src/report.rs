@@ -9,7 +9,7 @@ use tokio::time::sleep;
 /// Delay before a report that did not reach the managers is retried.
 const REPORT_RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// Sends the newest status until the managers have it, and again after each change.
+/// Sends the newest status, retrying until the managers have it. Repeats after each change.
 pub async fn report<T: Clone, E: std::error::Error + 'static, F: Future<Output = Result<(), E>>>(
     mut status: watch::Receiver<T>,
     send: impl Fn(T) -> F,

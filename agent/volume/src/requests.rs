@@ -40,36 +40,36 @@ pub struct RepositoryConfig {
     pub roots: String,
 }
 
-/// The comment of each variant describes its response.
+/// A `skep volume` request.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
-    /// [`RepositoryInfo`], if there is one.
+    /// Returns the [`RepositoryInfo`], if the swarm has a repository.
     Repository,
-    /// [`ProbeResult`].
+    /// Checks what a location holds, and returns a [`ProbeResult`].
     Probe(RepositoryConfig),
-    /// Whether the key may delete. Without a password, the swarm's key must open the repository.
+    /// Sets the repository, and returns whether the key may delete. Without a password, the swarm's master key must open the repository.
     SetRepository {
         config: RepositoryConfig,
         password: Option<String>,
         is_password_new: bool,
         schedule: Option<String>,
-        /// The value of `--recover`. A new repository with volumes of other swarms needs one.
+        /// The value of `--recover`. It is required if a new repository has volumes of other swarms.
         recover: Option<String>,
     },
-    /// A line for each volume that is taken over from the swarm with this id.
+    /// Takes over the volumes of the swarm with this id. Returns one line of text per volume.
     Recover(String),
     SetSchedule(String),
     RemoveRepository,
     ConfirmPassword(String),
     AddPassword(String),
-    /// All backups in the repository.
+    /// Returns all backups in the repository.
     Backups,
-    /// [`VolumeLocation`].
+    /// Returns the volume's [`VolumeLocation`].
     Locate {
         volume: String,
         node: Option<String>,
     },
-    /// The job's id. The kind is the number of a [`VolumeJobKind`].
+    /// Starts a job, and returns its id. `kind` is the number of a [`VolumeJobKind`].
     Start {
         kind: i32,
         node_id: Option<String>,
@@ -78,10 +78,10 @@ pub enum Request {
         backup_at: Timestamp,
         recovery_point: Option<RecoveryPoint>,
     },
-    /// A [`JobRow`] for each job, oldest first.
+    /// Returns a [`JobRow`] for each job, oldest first.
     Jobs,
     Cancel(String),
-    /// A [`choices::Description`] of the volume with this name or id.
+    /// Returns a [`choices::VolumeDescription`] of the volume with this name or id.
     DescribeVolume(String),
     ChooseVolume(ChooseRequest),
     /// See `replication/requests.rs`.
@@ -124,7 +124,7 @@ pub struct JobRow {
     pub kind: String,
     pub node: String,
     pub volumes: Vec<String>,
-    /// In Unix seconds.
+    /// The creation time in Unix seconds.
     pub created_at: i64,
     /// `waiting`, or the name of a [`VolumeJobPhase`].
     pub phase: String,
@@ -133,8 +133,10 @@ pub struct JobRow {
     pub status: VolumeJobStatus,
 }
 
+/// Handles one request, and returns its response.
+///
 /// # Errors
-/// The request failed. The error's text is meant for users.
+/// Fails if the request is invalid or cannot be carried out. The error's text is meant for users.
 pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> anyhow::Result<Value> {
     // Discard the parser's error, because it could quote a secret.
     let request =

@@ -1,5 +1,4 @@
-//! Runs one async task for each item of some kind, such as a move of volumes. The task sees each change of
-//! its item, and is dropped when the item is gone.
+//! Runs one async task for each assignment of some kind, such as a volume move. The task sees each change of its assignment, and is dropped when the assignment is gone.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 pub struct TaskSet<T>(BTreeMap<String, (watch::Sender<T>, AbortOnDropHandle<()>)>);
 
 impl<T: Clone + PartialEq> TaskSet<T> {
-    /// Starts, updates and drops tasks so that they match `items`. Returns the keys of the items that are
-    /// gone.
+    /// Starts, updates and drops tasks so that they match the assignments. Returns the keys of the assignments that are gone.
     pub fn sync<F>(
         &mut self,
         items: &BTreeMap<String, T>,

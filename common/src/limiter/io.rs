@@ -1,3 +1,3 @@
-//! The parts of this crate that use async tasks and the clock.
+//! The parts of the limiter that use async tasks and the clock.
 
 pub mod limiter;

@@ -358,7 +358,7 @@ pub async fn detach(api: &Api, container_id: &str, network_id: Option<&str>) {
     }
 }
 
-/// Full id of a container, `None` if the Engine has none by that name.
+/// Returns the full id of a container, or `None` if the Engine has no such container.
 pub async fn full_id(api: &Api, reference: &str) -> Result<Option<String>, ApiError> {
     let (status, container) = api.engine.inspect_container(reference).await?;
     Ok((status == StatusCode::OK)

@@ -48,7 +48,7 @@ pub struct Member {
     pub cluster_id: String,
     /// Routable address of this node, without port.
     pub address: String,
-    /// `(node id, host:port)` of the managers as last known.
+    /// The last known managers, as `(node id, host:port)`.
     pub managers: Vec<(String, String)>,
 }
 
@@ -58,10 +58,10 @@ pub struct InitRequest {
     pub listen_addr: String,
     pub advertise_addr: String,
     pub data_path_addr: String,
-    /// 0 = 4789.
+    /// The VXLAN port. 0 selects the default, 4789.
     pub data_path_port: u32,
     pub default_addr_pool: Vec<String>,
-    /// 0 = 24.
+    /// The prefix length of new subnets. 0 selects the default, 24.
     pub subnet_size: u32,
     pub availability: Availability,
     pub spec: ClusterSpec,
@@ -93,7 +93,7 @@ pub struct ApiError {
 pub struct Addresses {
     pub v4: String,
     pub v6: String,
-    /// Only in a request: further source addresses, from the container's label `skep.network.sources`.
+    /// Additional source addresses, from the container's label `skep.network.sources`. Only set in a request.
     pub sources: Option<String>,
 }
 
@@ -110,7 +110,7 @@ pub struct HostPort {
 #[derive(Clone, Debug)]
 pub struct GrantedAttachment {
     pub attachment_id: String,
-    /// Without prefix lengths.
+    /// The assigned addresses, without prefix lengths.
     pub addresses: Addresses,
     pub network: NetworkAssignment,
     /// The Engine's id of the local network, which exists by the time this is returned.
@@ -125,12 +125,11 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn wait_started(&self);
     /// Waits until no init, join, leave or unlock is in progress on this node.
     async fn wait_idle(&self);
-    /// Waits until this node's manager differs from `known`, and returns the new one, if any.
+    /// Waits until this node's manager differs from `current`, and returns the new one, if any.
     async fn wait_manager_change(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
-    /// Whether this worker has retained its store from when it was a manager, and could resume from it
-    /// ([`crate::state_dir::restore_retained`]).
+    /// Whether this worker has retained its store from when it was a manager, and could resume from it.
     fn has_retained_store(&self) -> bool;
-    /// Returns the node id.
+    /// Creates a swarm, and returns this node's id.
     async fn init(&self, request: InitRequest) -> Result<String, ApiError>;
     async fn join(&self, request: JoinRequest) -> Result<(), ApiError>;
     async fn leave(&self, force: bool) -> Result<(), ApiError>;
@@ -140,7 +139,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn restore(&self, request: RestoreRequest, backup: Bytes) -> Result<String, ApiError>;
     /// Gives this node a manager's current address. Returns the manager's `host:port`.
     async fn reconnect(&self, request: ReconnectRequest) -> Result<String, ApiError>;
-    /// What is wrong with this node's network, for `docker info`.
+    /// The problems of this node's network, for `docker info`.
     fn warnings(&self) -> Vec<String>;
     /// This node's current assignments. They are also all that a worker knows about its networks.
     fn assignments(&self) -> Arc<Assignments>;
@@ -176,7 +175,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn status(&self) -> Status {
         Status::default()
     }
-    /// The floating IPs, and the nodes that hold them.
+    /// The floating IPs and their active nodes.
     fn ingress(&self) -> IngressStatus {
         IngressStatus::default()
     }
@@ -188,7 +187,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn dns_status(&self) -> Option<ZoneServerStatus> {
         None
     }
-    /// Measures volumes and folders of this node. Commas separate the `names`.
+    /// Measures volumes and directories of this node. `names` is a comma-separated list.
     async fn inventory(&self, _names: &str) -> Option<InventoryResponse> {
         None
     }

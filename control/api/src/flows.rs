@@ -23,7 +23,7 @@ use crate::{Api, remote};
 const CHANNEL_CAPACITY: usize = 64;
 /// How often an empty line is sent. A failed write reveals that the reader has disconnected.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// How soon a new node is noticed.
+/// How often the list of nodes is checked for new nodes.
 const NODE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying a node that did not respond, or whose stream ended.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -109,7 +109,7 @@ fn encode_lines(flows: &[Flow]) -> Bytes {
     Bytes::from(text)
 }
 
-/// Flows are samples, so a slow reader may miss some.
+/// Sends the lines, or drops them if the channel is full. Flows are samples, so a slow reader may miss some.
 fn send_or_drop(sender: &mpsc::Sender<Bytes>, lines: Bytes) {
     if !lines.is_empty() && sender.try_send(lines).is_err() {
         tracing::debug!("a reader of flows was too slow, or has gone");
@@ -138,7 +138,7 @@ async fn merge(api: Arc<Api>, sender: mpsc::Sender<Bytes>) {
     }
 }
 
-/// Empty if this node is no longer a manager.
+/// The ids of the ready nodes. Empty if this node is no longer a manager.
 fn ready_nodes(api: &Api) -> Vec<String> {
     let Ok(manager) = require_manager(api.daemon.membership()) else {
         return Vec::new();

@@ -9,7 +9,7 @@ use skep_model::{Change, Command};
 use crate::Api;
 use crate::response::{ApiResult, bad_request, empty, read_bytes};
 
-/// The body is an encoded [`Command`]. Only its change is used.
+/// Proposes the change in the request body, which is an encoded [`Command`]. Its other fields are ignored.
 pub async fn propose(api: &Api, mut body: Incoming) -> ApiResult {
     api.daemon.wait_started().await;
     let command = Command::decode(read_bytes(&mut body).await?);

@@ -54,7 +54,7 @@ pub async fn list(api: &Api) -> ApiResult {
     ok(&rows.collect::<Vec<_>>())
 }
 
-/// Responds with the token, which is not stored anywhere, and the address to join.
+/// Creates a token. Responds with the token, which is not stored anywhere, and the address to join.
 pub async fn create(api: &Api, body: Incoming) -> ApiResult {
     let new: CreateToken = read_skep_json(body).await?;
     let role = parse_role(&new.role)?;

@@ -21,7 +21,7 @@ const OWN_PORTS: [(u16, &str); 4] = [
     (7947, "volume transfers"),
 ];
 
-/// Responds with the settings that the nodes are about to apply.
+/// Updates the metrics settings, and responds with the settings that the nodes are about to apply.
 pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
     let SetMetrics {
         listen: address,

@@ -24,7 +24,7 @@ pub struct ApiRequest {
     pub version: Option<ApiVersion>,
     /// The path without the version prefix, as the client encoded it.
     pub path: String,
-    /// Undecoded, without `?`.
+    /// The raw query string, without the `?`.
     pub query: String,
     pub request: Request<Incoming>,
 }

@@ -18,10 +18,10 @@ use crate::daemon::ApiError;
 use crate::events::now;
 use crate::response::{ApiResult, api_error, bad_request, full_body, ok, read_skep_json, with_content_type};
 
-/// Larger than any state that managers can send to each other.
+/// The max size of an uploaded backup. It exceeds any state that managers can send to each other.
 const MAX_BACKUP_SIZE: usize = 2 << 30;
 
-/// `path` is the part after `/skep/`.
+/// Handles a recovery request. `path` is the part after `/skep/`.
 pub async fn handle(api: &Api, path: &[&str], body: Incoming) -> ApiResult {
     api.daemon.wait_started().await;
     match path {
@@ -80,14 +80,13 @@ struct ClientKeyBody {
     key: String,
 }
 
-/// `skep migrate undo` supplies its own key, so that reading the state does not change the swarm.
+/// Reads a backup key from the request body. `skep migrate undo` supplies its own key, so that reading the state does not change the swarm.
 async fn read_client_key(body: Incoming) -> Result<BackupKey, ApiError> {
     let ClientKeyBody { key } = read_skep_json(body).await?;
     BackupKey::parse(&key).map_err(|error| bad_request(error.to_string()))
 }
 
-/// The backup contains every change acknowledged before the request. A manager without a leader cannot
-/// guarantee that, and refuses.
+/// Responds with a backup that contains every change acknowledged before the request. A manager without a leader cannot guarantee that, and refuses.
 async fn backup(api: &Api, client_key: Option<BackupKey>) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let key = match client_key {
@@ -109,7 +108,7 @@ async fn backup(api: &Api, client_key: Option<BackupKey>) -> ApiResult {
     ))
 }
 
-/// The body is one line of JSON, followed by the backup.
+/// Restores a swarm. The body is one line of JSON, followed by the backup.
 async fn restore(api: &Api, body: Incoming) -> ApiResult {
     let body = Limited::new(body, MAX_BACKUP_SIZE).collect().await;
     let body = body.map_err(|error| bad_request(format!("reading the request body: {error}")))?;

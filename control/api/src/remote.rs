@@ -51,7 +51,7 @@ pub enum Caller {
 }
 
 pub enum Location {
-    /// On this node, if anywhere. Holds the Engine's name for the container, if the client used another.
+    /// The container is on this node, or does not exist. Holds the Engine's name for the container if the client used a different one.
     Local(Option<String>),
     Remote(Arc<RemoteContainer>),
 }
@@ -102,7 +102,7 @@ fn remote_container(state: &ClusterState, task: &Task) -> Result<RemoteContainer
         .get(&task.node_id)
         .filter(|_| !container_id.is_empty())
     else {
-        // On "not found", `docker inspect` goes on to show the task.
+        // On "not found", `docker inspect` falls back to showing the task.
         return Err(api_error(
             StatusCode::NOT_FOUND,
             format!("No such container: task {name} has none yet"),
@@ -234,8 +234,7 @@ fn publish_access_event(
     api.events.publish(access.event(now()));
 }
 
-/// Sends a GET request to another node. `path` must be one that [`visit::is_node_request`] allows. The body
-/// may be an endless stream.
+/// Sends a GET request to another node. `path` must be one that [`remote_access::is_node_request`] allows. The body may be an endless stream.
 pub async fn get(api: &Api, node_id: &str, path: &str) -> Result<hyper::Response<Incoming>, ApiError> {
     get_via_manager(require_manager(api.daemon.membership())?.as_ref(), node_id, path).await
 }

@@ -116,7 +116,7 @@ impl From<ControlError> for ApiError {
     }
 }
 
-/// moby daemon/cluster/errors.go errSwarmLocked.
+/// The text of `errSwarmLocked` in moby daemon/cluster/errors.go.
 pub const LOCKED_MESSAGE: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 const PENDING_MESSAGE: &str = "Manager is being prepared or has trouble connecting to the cluster.";
 
@@ -165,7 +165,7 @@ pub async fn look_up<T>(
     Ok((state, found))
 }
 
-/// Parses the filters of a list request. Rejects keys that are not in `known`.
+/// Parses the filters of a list request. Rejects keys that are not in `allowed_keys`.
 pub fn filters(query: &Query, known: &[&str]) -> Result<Filters, ApiError> {
     Filters::parse(query.get("filters"), known).map_err(|error| bad_request(error.to_string()))
 }

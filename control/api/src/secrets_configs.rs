@@ -20,10 +20,10 @@ use crate::response::{
 };
 use crate::{Api, labels};
 
-/// First version with templates.
+/// The first API version that supports templates.
 const TEMPLATING_SINCE: ApiVersion = ApiVersion::v1(37);
 
-/// `rest` is the path after `/secrets` or `/configs`.
+/// Handles a request about secrets or configs. `rest` is the path after `/secrets` or `/configs`.
 pub async fn handle(
     api: &Api,
     kind: PayloadKind,
@@ -42,8 +42,7 @@ pub async fn handle(
     }
 }
 
-/// An object is listed if any id or name filter matches (swarmkit manager/controlapi/secret.go
-/// `ListSecrets`).
+/// Lists secrets or configs. An object is listed if any id or name filter matches (swarmkit manager/controlapi/secret.go `ListSecrets`).
 fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let known: &[&str] = match kind {

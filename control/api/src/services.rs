@@ -28,7 +28,7 @@ use crate::response::{
 };
 use crate::{Api, labels};
 
-/// First version with `?status`.
+/// The first API version that supports `?status`.
 const STATUS_SINCE: ApiVersion = ApiVersion::v1(41);
 
 pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> ApiResult {

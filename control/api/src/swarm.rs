@@ -70,7 +70,7 @@ fn refuse_if_member(membership: &Membership) -> Result<(), ApiError> {
     }
 }
 
-/// moby daemon/cluster/swarm.go `validateAddr`.
+/// Rejects an empty listen address, like `validateAddr` in moby daemon/cluster/swarm.go.
 fn check_listen(address: &str) -> Result<(), ApiError> {
     if address.is_empty() {
         return Err(bad_request("invalid ListenAddr \"\": invalid empty address"));
@@ -85,7 +85,7 @@ fn parse_availability(text: &str) -> Result<Availability, ApiError> {
     Availability::parse(text).ok_or_else(|| bad_request(Availability::error_message(text)))
 }
 
-/// Responds with the node id as a bare JSON string.
+/// Creates a swarm, and responds with the node id as a bare JSON string.
 pub async fn init(api: &Api, body: Incoming) -> ApiResult {
     let body: InitBody = read_json(body).await?;
     api.daemon.wait_idle().await;
@@ -126,7 +126,7 @@ pub async fn init(api: &Api, body: Incoming) -> ApiResult {
     ok(&node_id)
 }
 
-/// moby daemon/cluster/listen_addr.go validateDefaultAddrPool.
+/// Validates the default address pools, like `validateDefaultAddrPool` in moby daemon/cluster/listen_addr.go.
 fn check_pools(pools: &[String], size: u32) -> Result<(), ApiError> {
     let size = if size == 0 { 24 } else { size };
     if !pools.is_empty() && size > 29 {
@@ -334,7 +334,7 @@ fn new_root(cluster: &Cluster) -> Result<RootRotation, ApiError> {
     })
 }
 
-/// `{"UnlockKey": ""}` while managers are not locked.
+/// Responds with the unlock key, which is empty while autolock is off.
 pub fn unlock_key(api: &Api) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let state = manager.state().borrow().clone();
@@ -342,7 +342,7 @@ pub fn unlock_key(api: &Api) -> ApiResult {
     ok(&json!({"UnlockKey": key}))
 }
 
-/// moby daemon/cluster/swarm.go UnlockSwarm.
+/// Unlocks this manager, like `UnlockSwarm` in moby daemon/cluster/swarm.go.
 pub async fn unlock(api: &Api, body: Incoming) -> ApiResult {
     let body: UnlockBody = read_json(body).await?;
     api.daemon.wait_idle().await;
@@ -373,7 +373,7 @@ fn recent_restore_warning(restored: &RestoreInfo, now: Timestamp) -> Option<Stri
     is_recent.then(|| format!("WARNING: {}", restore_warning(restored)))
 }
 
-/// `Swarm` of `/info` (moby api/types/swarm/swarm.go Info).
+/// Builds the `Swarm` section of `/info` (moby api/types/swarm/swarm.go Info).
 pub fn info(api: &Api) -> Value {
     let mut info = membership_info(api);
     let own = api.daemon.warnings();

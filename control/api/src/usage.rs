@@ -20,7 +20,7 @@ use crate::response::{ApiResult, Body, ok, parse_json, require_manager};
 use cache::UsageByNode;
 
 const CACHE_TTL: Duration = Duration::from_secs(1);
-/// A node that takes longer is left out.
+/// A node that does not respond within this time is left out of the result.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CONCURRENT_REQUESTS: usize = 64;
 const ENDPOINT: &str = "/skep/measure";

@@ -9,15 +9,15 @@
 //! | [`planner`] | state | `PlanTasks`, `RankFloatingIps` |
 //! | [`dispatcher`] | state, sessions | assignments to nodes |
 //! | [`reports`] | what nodes report | `ReportTasks`, `ReportNode` |
-//! | [`liveness`] | when nodes were last heard | `ReportNode` |
-//! | [`clocks`] | the nodes' clocks | `ReportNode` |
-//! | [`reach`] | which nodes cannot be reached | `ReportNode` |
-//! | [`repair`] | state, Raft membership | Raft membership |
-//! | [`rotation`] | state | `FinishRootRotation` |
+//! | [`liveness`] | the nodes' last heartbeats | `ReportNode` |
+//! | [`clock_skew`] | the nodes' clocks | `ReportNode` |
+//! | [`reachability`] | which nodes cannot be reached | `ReportNode` |
+//! | [`membership_repair`] | state, Raft membership | Raft membership |
+//! | [`root_rotation`] | state | `FinishRootRotation` |
 //! | [`upgrade`] | state | `RaiseLevel` |
 //! | [`audit`] | hashes of the managers' states | Raft membership |
-//! | [`seen`] | state | the newest committed index, to nodes |
-//! | [`newcomers`] | state, Raft membership | `RemoveNode` |
+//! | [`commit_broadcast`] | state | the newest committed index, to nodes |
+//! | [`stale_joins`] | state, Raft membership | `RemoveNode` |
 //! | [`probe_key`] | state, what nodes acknowledged | `RotateProbeKey` |
 
 pub mod audit;
@@ -57,8 +57,7 @@ use members::Members;
 
 /// The max number of queued reports. A full queue applies backpressure to the sessions, and so to the nodes.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
-/// A leader without a quorum for this long closes its sessions, so that nodes look for another leader. Longer
-/// than the lease, so that a short stall does not end every session.
+/// A leader without a quorum for this long closes its sessions, so that nodes look for another leader. The timeout is longer than the leader lease, so that a short stall does not end every session.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -35,7 +35,7 @@ pub async fn run_while_leader<W: Future<Output = ()>>(
     }
 }
 
-/// Returns when the manager stops.
+/// Runs `work` during each of this manager's terms as leader. Returns when the manager stops.
 async fn lead<W: Future<Output = ()>>(
     node_id: &str,
     manager: Arc<Manager>,

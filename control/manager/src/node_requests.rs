@@ -1,5 +1,4 @@
-//! Asks a node, through the leader, to send a log or open a connection to this manager. Contains log errors
-//! such as "node ... is not available". The node's response arrives in `server/{logs,visits}.rs`.
+//! Asks a node, through the leader, to send a log or open a reverse tunnel to this manager. Contains log errors such as "node ... is not available". The `server` module receives the node's response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,8 +103,7 @@ impl NodeRequests {
         self.open(node_id, order).await
     }
 
-    /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `order`. Returns `None`
-    /// if the node is not available.
+    /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `template`. Returns `None` if the node is not available.
     pub async fn open(
         &self,
         node_id: &str,

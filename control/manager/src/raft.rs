@@ -2,26 +2,16 @@
 //!
 //! | type | what it does |
 //! |---|---|
-//! | [`group::VolumeGroup`] | runs the Raft core, and knows the members and who leads |
-//! | [`pulse::Heartbeats`] | sends the leader's heartbeats, and finds out which members currently receive them |
+//! | [`group::Group`] | runs the Raft core, and tracks the members and the leader |
+//! | [`heartbeat::Heartbeats`] | sends the leader's heartbeats, and tracks who acknowledges them |
 //! | [`propose::Proposer`] | writes and reads through the leader, and transfers leadership |
 //!
 //! Only this module can reach openraft's core. The other files, in reading order:
-//! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type
-//!   parameters), [`record`] (their encoding), [`batch`] (several commands in one entry), [`halt`] (why a
-//!   manager stopped).
-//! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`machine`] (the state and its snapshot),
-//!   [`store`] (opens them all), [`seed`] (the store of a restored backup), [`snapshots`] (when to take a
-//!   snapshot).
-//! - Between managers: [`network`] sends requests, [`answer`] handles them. [`hearing`] and [`elect`]
-//!   (elections), [`rounds`] (counts heartbeat responses), [`tickets`] (request ids), [`batcher`] (batches
-//!   writes), [`hand_over`], [`catch_up`] (a new member's progress), [`health`] (reachability), [`time`]
-//!   (clock comparison), [`meet`] (recovery after all addresses have changed).
-//! - Detecting disk rollbacks: [`lineage`] (which leader wrote what), [`past`] (the newest entry known to be
-//!   committed), [`history`] (combines these two), [`confirmed`] (what each member confirmed to this leader),
-//!   [`recall`] (queries the others), [`admit`] (filters requests before openraft), [`audit`] (hashes of the
-//!   state).
-//! - For the simulation: [`witness`].
+//! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type parameters), [`record`] (their encoding), [`batch`] (several commands in one entry), [`halt`] (why a manager stopped).
+//! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`state_machine`] (the state and its snapshot), [`store`] (opens them all), [`seed`] (the store of a restored backup), [`snapshots`] (when to take a snapshot).
+//! - Between managers: [`network`] sends requests, [`handlers`] handles them. [`leader_lease`] and [`election`] (elections), [`heartbeat_rounds`] (counts heartbeat responses), [`request_ids`], [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's progress), [`health`] (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all addresses have changed).
+//! - Detecting disk rollbacks: [`lineage`] (which leader wrote what), [`high_water_mark`] (the newest entry known to be committed), [`history`] (combines these two), [`confirmed`] (what each member confirmed to this leader), [`rollback_detection`] (queries the other managers), [`admission`] (filters requests before openraft), [`audit`] (hashes of the state).
+//! - For the simulation: [`inspect`].
 
 pub mod admission;
 pub mod audit;

@@ -191,8 +191,7 @@ impl StringEnum for IngressMode {
     const IGNORE_CASE: bool = false;
 }
 
-/// A floating IP, with the nodes that may hold it and the nodes that grant its lease. The managers do not
-/// know which node is active, because the nodes agree on that among themselves.
+/// A floating IP, with the nodes that may hold it (owners) and the nodes that grant its lease (observers). The managers do not know which node is active, because the nodes agree on that among themselves.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FloatingIpAssignment {
     #[prost(string, tag = "1")]
@@ -377,7 +376,7 @@ pub struct TaskAssignment {
     /// The task's state as the managers know it. The node never reports an earlier state.
     #[prost(enumeration = "TaskState", tag = "9")]
     pub observed_state: i32,
-    /// Every reachable node has taken the task out of its tables, so the stop signal may be sent.
+    /// Whether every reachable node has removed the task from its tables, so that the stop signal may be sent.
     #[prost(bool, tag = "10")]
     pub released: bool,
     /// The node's host name, for templates.
@@ -545,7 +544,7 @@ pub struct ZoneAssignment {
     pub name: String,
 }
 
-/// What the DNS zones need to know about a service, besides its [`PublishedServiceAssignment`].
+/// The service data that DNS zones need in addition to its [`PublishedServiceAssignment`].
 #[derive(Clone, PartialEq, Message)]
 pub struct ServiceDnsAssignment {
     #[prost(string, tag = "1")]

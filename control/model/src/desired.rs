@@ -21,8 +21,7 @@ pub struct DesiredState {
     pub items: Arc<Assignments>,
     /// Raft index of the set; 0 before the first set.
     pub index: u64,
-    /// A COMPLETE set arrived in this session. Before that, nothing is deleted because it is missing from
-    /// `items`.
+    /// Whether a COMPLETE set has arrived in this session. Until then, the node deletes nothing just because it is missing from `assignments`.
     pub complete: bool,
 }
 
@@ -67,7 +66,7 @@ impl DesiredState {
         self.items.tasks.get(id)
     }
 
-    /// The managers that this set lists. `None` if it has no such list yet.
+    /// The managers that this set lists. Returns `None` if the set has no such list yet.
     pub fn managers(&self) -> Option<Managers> {
         let swarm = self
             .items
@@ -87,7 +86,7 @@ impl DesiredState {
         })
     }
 
-    /// Address by which the data plane reaches a node.
+    /// Returns the underlay address at which the data plane reaches a node.
     pub fn underlay_of(&self, node_id: &str) -> Option<&str> {
         self.items.peers.get(node_id).map(|peer| peer.underlay.as_str())
     }

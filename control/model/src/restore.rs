@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`; empty where one is not given.
+/// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`. A field is empty if its option is not given.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AddressOptions {
@@ -11,14 +11,14 @@ pub struct AddressOptions {
     pub data_path: String,
 }
 
-/// `POST /skep/restore`, without the backup. Never logged.
+/// The body of `POST /skep/restore`, without the backup. Must never be logged.
 #[derive(Serialize, Deserialize)]
 pub struct RestoreRequest {
     pub key: String,
     pub addresses: AddressOptions,
 }
 
-/// `POST /skep/reconnect`.
+/// The body of `POST /skep/reconnect`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReconnectRequest {
     /// A manager's current address: a host, with or without a port.

@@ -19,7 +19,7 @@ pub struct NodeUsageStats {
     pub drops: BTreeMap<String, u64>,
 }
 
-/// Sizes are in bytes, times in nanoseconds.
+/// The resource usage of a host. Sizes are in bytes, times in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostUsageStats {
@@ -60,8 +60,7 @@ pub struct DiskUsageStats {
     pub available: u64,
 }
 
-/// Sizes are in bytes, times in nanoseconds. A value is `None` if the kernel does not track it for the
-/// container.
+/// The resource usage of a task. Sizes are in bytes, times in nanoseconds. A value is `None` if the kernel does not track it for the container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskUsageStats {

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::json::{AsString, StringEnum, is_empty};
 use crate::time::Nanos;
 
-/// A spec's `UpdateConfig` or `RollbackConfig` (moby api/types/swarm/service.go). The default is
-/// [`UpdateConfig::standard`].
+/// A spec's `UpdateConfig` or `RollbackConfig` (moby api/types/swarm/service.go). The default is [`UpdateConfig::swarm_default`].
 #[derive(Clone, Copy, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UpdateConfig {
@@ -85,7 +84,7 @@ impl UpdateConfig {
     }
 }
 
-/// What a new leader needs to know to continue a service's update or rollback.
+/// The state that a new leader needs to continue a service's update or rollback.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct UpdateProgress {
     /// The Raft index at which the update began. The update's tasks carry this number.

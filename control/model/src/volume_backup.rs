@@ -27,7 +27,7 @@ pub struct RepositoryAssignment {
     pub endpoint: String,
     #[prost(string, tag = "3")]
     pub region: String,
-    /// If empty, each host uses the role of its EC2 instance.
+    /// The S3 access key id. If empty, each host uses the role of its EC2 instance.
     #[prost(string, tag = "4")]
     pub key_id: String,
     #[prost(string, tag = "5")]
@@ -39,7 +39,7 @@ pub struct RepositoryAssignment {
     /// the password.
     #[prost(string, tag = "7")]
     pub master_key: String,
-    /// Empty unless the S3 key is temporary.
+    /// The S3 session token. Empty unless the S3 key is temporary.
     #[prost(string, tag = "8")]
     pub session_token: String,
 }
@@ -161,7 +161,7 @@ impl VolumeJob {
     }
 }
 
-/// What the node last reported about a job.
+/// The status that the node last reported for a job.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeJobStatus {

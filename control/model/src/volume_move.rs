@@ -41,7 +41,7 @@ impl StringEnum for MovePhase {
 }
 
 impl MovePhase {
-    /// Whether it is final which node has the valid data.
+    /// Whether the move has succeeded or failed, so that it is final which node has the valid data.
     pub fn is_decided(self) -> bool {
         self >= MovePhase::Moved
     }

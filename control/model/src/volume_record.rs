@@ -43,24 +43,23 @@ pub struct VolumeRecord {
     /// Where the data of this generation comes from.
     #[prost(enumeration = "VolumeSource", tag = "10")]
     pub source: i32,
-    /// The generation that was lost, or 0. A node that still has that generation keeps it, and ignores
-    /// `source`.
+    /// The generation that was lost, or 0. A node that still has the data of that generation keeps using it, and ignores `source`.
     #[prost(uint64, tag = "11")]
     pub resumes: u64,
     /// Whether the node has ever had the data of this generation. Until then, the volume may be assigned to
     /// another node.
     #[prost(bool, tag = "12")]
     pub is_established: bool,
-    /// What the node last reported about this generation.
+    /// The state that the node last reported for this generation.
     #[prost(enumeration = "VolumeState", tag = "13")]
     pub state: i32,
-    /// Other data of this volume that nodes have reported.
+    /// Other copies of this volume's data that nodes have reported.
     #[prost(message, repeated, tag = "14")]
     pub replicas: Vec<VolumeReplica>,
     /// The only backup that is restored automatically.
     #[prost(message, optional, tag = "15")]
     pub backup: Option<BackupRef>,
-    /// When the last backup job that stored no backup ended. 0 if a later job stored one.
+    /// When the last failed backup job ended. 0 if a later job stored a backup.
     #[prost(int64, tag = "16")]
     pub backup_failed_at: Timestamp,
     /// The error of the last backup job.
@@ -70,10 +69,10 @@ pub struct VolumeRecord {
     /// data.
     #[prost(message, optional, tag = "18")]
     pub restored: Option<BackupRef>,
-    /// The record comes from an older state of the swarm, so nodes may have newer generations.
+    /// Whether the record comes from an older state of the swarm, so that nodes may have newer generations.
     #[prost(bool, tag = "19")]
     pub is_unverified: bool,
-    /// The record comes from an older state of the swarm, so the repository may have newer backups.
+    /// Whether the record comes from an older state of the swarm, so that the repository may have newer backups.
     #[prost(bool, tag = "20")]
     pub has_unrecorded_backups: bool,
 }
@@ -208,8 +207,7 @@ impl BackupRef {
     }
 }
 
-/// The data that a node must have under a volume's name before it starts a task on the volume, or reads it
-/// for a backup, replication or move.
+/// Describes the data that a node must have under a volume's name. The node checks this before it starts a task on the volume, or reads the volume for a backup, replication or move.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeAssignment {
     #[prost(message, required, tag = "1")]
@@ -302,7 +300,7 @@ pub struct ImportVolumes {
     pub volumes: Vec<VolumeRecord>,
 }
 
-/// Removes the records of a name. A task that uses the name afterwards gets a new volume.
+/// Removes the records of the volumes with a given name. A task that uses the name afterwards gets a new volume.
 #[derive(Clone, PartialEq, Message)]
 pub struct ForgetVolume {
     #[prost(string, tag = "1")]

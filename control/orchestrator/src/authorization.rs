@@ -120,8 +120,7 @@ fn check_expiry(names: &CertClaims, now: i64) -> Result<(), Denied> {
 }
 
 impl View<'_> {
-    /// Checks that the caller may use a method that requires `access`. `names` must come from a certificate
-    /// of this swarm.
+    /// Checks that the caller may use a method that requires `access`. The claims must come from a certificate of this swarm.
     pub fn admit(&self, names: &CertClaims, access: Access) -> Result<(), Denied> {
         let is_newer_than_state = names.subject.since > log_position(self.state);
         let node = self.state.nodes.get(&names.subject.node_id);

@@ -91,7 +91,7 @@ impl BackupKey {
 /// The decrypted content of a backup.
 pub struct Backup {
     pub created_at: Timestamp,
-    /// The manager that made the backup. The host that restores the backup takes this manager's place.
+    /// The manager that made the backup. The host that restores the backup replaces this manager.
     pub node_id: String,
     pub state: ClusterState,
 }
@@ -125,8 +125,7 @@ impl Backup {
         Ok(with_checksum([HEADER, &nonce, &sealed].concat()))
     }
 
-    /// Decrypts and parses a backup file. `newest` is the highest feature level that this version of Skep
-    /// supports.
+    /// Decrypts and parses a backup file. `max_level` is the highest feature level that this version of Skep supports.
     pub fn open(file: &[u8], key: &BackupKey, newest: u32) -> Result<Backup, BackupError> {
         let (nonce, sealed) = check(file)?.split_first_chunk().ok_or(BackupError::Damaged)?;
         let plain = key.cipher().open(*nonce, HEADER, sealed);

@@ -1,6 +1,6 @@
 //! Refuses invalid requests before they are written to the Raft log. `validate.rs` checks services,
 //! `secret_config.rs` checks secrets and configs, and `check/` checks networks and floating IPs.
-//! `size_limits.rs` refuses what is too large.
+//! `size_limits.rs` refuses objects that are too large.
 //!
 //! These checks need no state. They never run in `apply`, because a later version may have stricter checks.
 //! That version must still compute the same state from an old log as the other managers.
@@ -13,8 +13,10 @@ use skep_model::*;
 use crate::errors::invalid;
 use crate::{labels, secret_config, size_limits, validate};
 
+/// Validates a change before it is written to the Raft log.
+///
 /// # Errors
-/// The command is invalid. The message tells the user why.
+/// The change is invalid. The message tells the user why.
 pub fn validate_change(change: &Change) -> Result<(), Rejection> {
     size_limits::check(change)?;
     match change {

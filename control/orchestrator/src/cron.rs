@@ -48,7 +48,7 @@ pub fn raw_schedule<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a st
     Some([schedule, zone])
 }
 
-/// Accepts the same words as Go's `strconv.ParseBool`.
+/// Accepts the same spellings of true as Go's `strconv.ParseBool`.
 fn is_true(text: &str) -> bool {
     ["1", "t", "T", "TRUE", "true", "True"].contains(&text)
 }

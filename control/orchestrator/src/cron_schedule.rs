@@ -65,8 +65,7 @@ impl Schedule {
         Ok(schedule)
     }
 
-    /// Returns the first scheduled time later than `after`. An `@every` schedule counts from `decided`, the
-    /// last handled time.
+    /// Returns the first scheduled time later than `after`. An `@every` schedule counts from `last_handled`.
     pub fn next(&self, decided: Timestamp, after: Timestamp) -> Option<Timestamp> {
         match &self.recurrence {
             Recurrence::Every(period) => {
@@ -81,7 +80,7 @@ impl Schedule {
         }
     }
 
-    /// Returns the scheduled times that are later than `decided` and not later than `now`.
+    /// Returns the scheduled times that are later than `last_handled` and not later than `now`.
     pub fn due(&self, decided: Timestamp, now: Timestamp) -> Option<DueTimes> {
         let first = self.next(decided, decided).filter(|tick| *tick <= now)?;
         let newest = self.last_due(decided, now);
@@ -89,8 +88,7 @@ impl Schedule {
         Some(DueTimes { newest, earlier })
     }
 
-    /// Returns the last scheduled time between `decided` and `until`, or `decided` if there is no such time.
-    /// Uses a binary search, because a schedule may have been due millions of times.
+    /// Returns the last scheduled time between `last_handled` and `until`, or `last_handled` if there is no such time. Uses a binary search, because a schedule may have been due millions of times.
     fn last_due(&self, decided: Timestamp, until: Timestamp) -> Timestamp {
         let next = |after| self.next(decided, after).filter(|tick| *tick <= until);
         let mut low = decided;
@@ -140,6 +138,8 @@ fn parse_recurrence(text: &str) -> Result<Recurrence, String> {
     Ok(Recurrence::Fields(Box::new(cron)))
 }
 
+/// Looks up a time zone by name. An empty name means UTC.
+///
 /// # Errors
 /// No time zone has this name.
 pub fn find_zone(name: &str) -> Result<TimeZone, String> {

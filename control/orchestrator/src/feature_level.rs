@@ -78,8 +78,10 @@ fn required_level(change: &Change) -> u32 {
     }
 }
 
+/// Checks that the swarm's feature level allows the change.
+///
 /// # Errors
-/// The command needs a higher level than the swarm has.
+/// The change needs a higher level than the swarm has.
 pub fn check(state: &ClusterState, change: &Change) -> Result<(), Rejection> {
     let needed = required_level(change);
     let level = state.level();
@@ -92,8 +94,7 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Rejection> {
     )))
 }
 
-/// Checks that a node's version is new enough for the swarm. `newest` is the highest level that the node
-/// supports.
+/// Checks that a node's version is new enough for the swarm. `max_level` is the highest level that the node supports.
 ///
 /// # Errors
 /// The node's version is too old. The error says what to do.

@@ -54,12 +54,10 @@ enum Rule {
     Swarm(fn(&ClusterState, &Observations) -> Option<HealthIssue>),
 }
 
-/// A disk counts as nearly full when its free space is below both `size / DISK_PART` and
-/// [`DISK_MIN_FREE_BYTES`].
+/// A disk counts as nearly full when its free space is below both `size / DISK_FREE_DIVISOR` and [`DISK_MIN_FREE_BYTES`].
 pub const DISK_FREE_DIVISOR: u64 = 10;
 pub const DISK_MIN_FREE_BYTES: u64 = 5 << 30;
-/// A certificate is reported when less than `1 / CERTIFICATE_PART` of its lifetime remains. Renewal starts
-/// when a third remains.
+/// A certificate is reported when less than `1 / CERT_LIFETIME_DIVISOR` of its lifetime remains. Renewal starts when a third remains.
 pub const CERT_LIFETIME_DIVISOR: i64 = 6;
 /// A certificate is never reported while it is valid for more than this many seconds.
 pub const CERT_WARN_SECS: i64 = 14 * DAY;
@@ -241,7 +239,7 @@ fn last_task_error<'a>(counted: &ServiceTasks<'a>) -> Option<&'a str> {
     let tasks = counted.tasks.iter().copied();
     let failed =
         tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
-    // Prefer the error of a task that is still wanted, because that error is the most relevant.
+    // Prefer the error of a task that should still be running, because that error is the most relevant.
     let newest = failed.max_by_key(|task| (is_wanted(task), task.status.timestamp));
     newest.map(|task| task.status.err.as_str())
 }

@@ -254,9 +254,7 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
     })
 }
 
-/// The `(protocol, port)` pairs that the service `own` cannot publish. A port is taken if another service
-/// publishes it in host mode. It is also taken if another service publishes it on the same floating IPs as
-/// `own`.
+/// The `(protocol, port)` pairs that `publisher` cannot publish. A port is taken if another service publishes it in host mode. It is also taken if another service publishes it on the same floating IPs as `publisher`.
 pub fn used_ports(state: &ClusterState, own: &Service) -> BTreeSet<(i32, u32)> {
     let scope = scope_of(own);
     let others = state.services.values().filter(|s| s.id != own.id);

@@ -32,12 +32,12 @@ fn find(key: &str) -> Option<&'static Label> {
     })
 }
 
-/// Returns `None` if the label is absent or invalid.
+/// Reads a boolean label. Returns `None` if the label is absent or invalid.
 pub fn flag(labels: &Labels, key: &str) -> Option<bool> {
     labels.get(key)?.parse().ok()
 }
 
-/// Returns `None` if the label is absent, invalid or a keyword.
+/// Reads a duration label. Returns `None` if the label is absent, invalid or a keyword.
 pub fn duration(labels: &Labels, key: &str) -> Option<Nanos> {
     parse_duration(key, labels.get(key)?)
 }
@@ -77,6 +77,8 @@ pub fn service_entries(spec: &ServiceSpec) -> impl Iterator<Item = Entry<'_>> {
 }
 
 impl Entry<'_> {
+    /// Checks that the label's key is valid on this kind of object.
+    ///
     /// # Errors
     /// The key begins with `skep.`, and is unknown or belongs on another kind of object.
     pub fn check_key(self) -> Result<(), String> {
@@ -100,6 +102,8 @@ impl Entry<'_> {
         ))
     }
 
+    /// Checks the label's value.
+    ///
     /// # Errors
     /// The label applies to this object, and its value is invalid.
     pub fn check_value(self) -> Result<(), String> {
@@ -121,7 +125,7 @@ impl Entry<'_> {
     }
 }
 
-/// The known key that is most similar to `key`, or else one with the same last part.
+/// Suggests a valid key for a typo: the key that is most similar to `key`, or else a key with the same last segment.
 fn suggestion(key: &str) -> Option<String> {
     if key.len() > MAX_SUGGESTION_KEY_LEN {
         return None;
@@ -145,8 +149,7 @@ pub fn warnings<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<String> {
     warnings.take(MAX_WARNINGS).collect()
 }
 
-/// Warns about Traefik labels on containers. They are not refused, because a Traefik that watches containers
-/// reads them.
+/// Warns about Traefik labels on containers. Such labels are not refused, because a Traefik instance that watches containers may read them.
 pub fn traefik_warning(spec: &ServiceSpec) -> Option<String> {
     let mut keys = spec.task.container.labels.keys();
     let key = keys.find(|key| starts_with_ignore_case(key, "traefik.") && !spec.labels.contains_key(*key))?;
@@ -156,7 +159,7 @@ pub fn traefik_warning(spec: &ServiceSpec) -> Option<String> {
     ))
 }
 
-/// Lists the objects that have labels without effect, each as a title such as `service web` and a warning.
+/// Lists the objects that have ineffective labels. Each entry has a title, such as `service web`, and a warning.
 pub fn stored_warnings(state: &ClusterState) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut add = |kind: &str, name: &str, warnings: Vec<String>| {

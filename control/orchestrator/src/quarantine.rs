@@ -104,7 +104,7 @@ impl QuarantinedAddresses {
         }
     }
 
-    /// Ends the quarantine of the addresses that are held on this node at `until` at the latest.
+    /// Shortens the quarantine of the addresses that are reserved on this node, so that it ends no later than `until`.
     pub fn shorten(&mut self, node_id: &str, until: Timestamp) {
         let later = self
             .by_expiry

@@ -112,8 +112,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         ..Snapshot::default()
     }
     .encode_to_vec();
-    // The tasks are most of a large state, so they are not copied first. The fields stay in the order of
-    // their tags.
+    // The tasks make up most of a large state, so they are encoded directly instead of being copied first. The fields stay in the order of their tags.
     for task in state.tasks.values() {
         prost::encoding::message::encode(TASKS_TAG, &**task, &mut bytes);
     }
@@ -192,7 +191,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
     })
 }
 
-/// Lets the tasks of one version of a service share their spec again. A snapshot has a copy in each task.
+/// Deduplicates the specs of tasks that belong to the same version of a service. A snapshot stores a copy in each task.
 fn share_specs(tasks: &mut [Task]) {
     let mut firsts = BTreeMap::new();
     for task in tasks {

@@ -14,8 +14,7 @@ use crate::shared_map::Records;
 /// The reference count of each IP network.
 type Counts = Arc<BTreeMap<IpNet, usize>>;
 
-/// A cache that is derived from an earlier state, and never persisted. The result of [`SubnetCache::after`]
-/// does not depend on which state that was.
+/// A cache that is derived from an earlier state, and never persisted. The result of [`SubnetCache::updated`] does not depend on which state that was.
 #[derive(Clone, Default)]
 pub struct SubnetCache {
     nodes: Records<Node>,
@@ -88,7 +87,7 @@ fn update_counts<'a, T, I: Iterator<Item = IpNet>>(
     }
 }
 
-/// Always true, so that the cache does not affect the comparison of states.
+/// Two caches always compare equal, so that the cache does not affect the comparison of states.
 impl PartialEq for SubnetCache {
     fn eq(&self, _: &SubnetCache) -> bool {
         true

@@ -19,11 +19,11 @@ pub enum By {
     Network,
     /// The id of the node of a task or an attachment. For a volume, also the nodes that have or had its data.
     Node,
-    /// The id of the node of a task that is assigned and has not ended. Most tasks of a node are history.
+    /// The node id of a task that is assigned and has not ended. This key skips the old tasks, which are the majority on a node.
     LiveOn,
-    /// The id of a task's service. For a volume, each of its users.
+    /// The id of a task's service. For a volume, each entry of its `users`.
     Service,
-    /// The service id of a wanted, running task that is not part of a job.
+    /// The service id of a running task that has not been asked to stop and is not part of a job.
     RunsFor,
     /// The id of a secret or a config that a task uses. Tasks that have ended are left out.
     Payload,
@@ -33,7 +33,7 @@ pub enum By {
     Defines,
     /// A host name, middleware or load balancer that a service's route labels refer to.
     RefersTo,
-    /// Marks a wanted task that has no addresses or no node yet.
+    /// Marks a task that should run but has no addresses or no node yet.
     Waiting,
     /// Marks the ingress network.
     Ingress,
@@ -258,8 +258,7 @@ impl<T: Indexed> Extend<(String, Arc<T>)> for Table<T> {
     }
 }
 
-/// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index
-/// follows the changes.
+/// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index is up to date.
 impl<T: PartialEq> PartialEq for Table<T> {
     fn eq(&self, other: &Self) -> bool {
         let is_fresh = |(key, record): (&Key, &Option<Arc<T>>)| {

@@ -1,6 +1,4 @@
-//! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which
-//! names are forwarded to other servers. `agent/network/src/core/dns_records.rs` decides which names exist
-//! and which containers may ask other servers.
+//! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which names are forwarded to other servers. `agent/network/src/core/dns_records.rs` decides which names exist and which containers may query other servers.
 //!
 //! The look-up follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the whole
 //! name in each of the client's networks, in order. It then splits the name into `name.network` at each dot,
@@ -10,8 +8,7 @@ use std::net::IpAddr;
 
 use crate::table::{Client, Table, Zone};
 
-/// The TTL of answers from the table, in seconds. It is short, because a client that caches longer keeps
-/// calling a task that has stopped.
+/// The TTL of answers from the table, in seconds. It is short, because a client that caches longer keeps connecting to a task that has stopped.
 pub const TTL_S: u32 = 2;
 
 /// The queried record type, reduced to the cases that the table distinguishes.
@@ -23,8 +20,7 @@ pub enum QueryKind {
     Any,
     /// As in Swarm, a known name has no MX record. Mail for that name then goes to the container.
     Mx,
-    /// A type that the table never holds, such as TXT or SOA. It is forwarded even for a known name, which
-    /// may also be a public one.
+    /// A type that the table never holds, such as TXT or SOA. Such a query is forwarded even if the table has the name, because the name may also exist in public DNS.
     Other,
 }
 
@@ -58,8 +54,7 @@ pub fn lookup(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> L
     let Some(client) = table.clients.get(&client.to_canonical()) else {
         return LookupResult::Refused;
     };
-    // A container's own DNS server is queried from inside the container, so this reaches nothing that the
-    // container cannot reach.
+    // A container's own DNS server is queried from inside the container, so forwarding to it gives the container no extra access.
     let may_forward = !client.internal_only || client.resolver.is_some();
     let found = match query {
         TableQuery::Name {
@@ -113,7 +108,7 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: QueryKind, seed: 
     None
 }
 
-/// Returns `None` if the zone does not have the name.
+/// Returns the name's addresses for this client, or `None` if the zone does not have the name.
 fn addresses_of(zone: &Zone, client: &Client, name: &str) -> Option<Vec<IpAddr>> {
     let running = zone.names.get(name)?;
     let starting = zone
@@ -142,8 +137,7 @@ fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<Looku
     })
 }
 
-/// Fisher-Yates shuffle. A rotation would not be enough: the successor of a dead address would get all of its
-/// clients.
+/// Shuffles the addresses (Fisher-Yates). A rotation would not be enough, because the address after a dead one would get all of the dead address's clients.
 pub fn shuffle(addresses: &mut [IpAddr], seed: u64) {
     let mut state = seed;
     for last in (1..addresses.len()).rev() {

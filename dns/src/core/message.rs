@@ -85,9 +85,7 @@ pub(crate) fn edns() -> Edns {
     edns
 }
 
-/// Returns an empty reply with the TC bit, which makes the client retry over TCP. It is never longer than the
-/// query. Returns `None` if the query would fail over TCP too, or if its name is compressed, which would make
-/// the reply longer.
+/// Returns an empty reply with the TC bit, which makes the client retry over TCP. The reply is never longer than the query. Returns `None` if the query would fail over TCP too. Also returns `None` if the query's name is compressed, because the reply would then be longer.
 pub fn truncated_reply(bytes: &[u8]) -> Option<Vec<u8>> {
     let request = parse_query(bytes, Transport::Udp, false).ok()?;
     let mut message = request.response(ResponseCode::NoError);
@@ -236,7 +234,7 @@ impl Request {
     fn response(&self, code: ResponseCode) -> Message {
         let mut message = Message::response(self.metadata.id, self.metadata.op_code);
         message.metadata = Metadata::response_from_request(&self.metadata);
-        // Without this bit, glibc treats an empty answer as a lame delegation and asks the next server.
+        // Without the RA bit, glibc treats an empty answer as a lame delegation and queries the next server.
         message.metadata.recursion_available = self.recursion_available;
         message.metadata.response_code = code;
         message.add_query(self.query.clone());

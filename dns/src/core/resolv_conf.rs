@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// Same as MAXNS in glibc and musl, which also ignore further servers.
+/// The max number of name servers. Same as MAXNS in glibc and musl, which also ignore further servers.
 const MAX_SERVERS: usize = 3;
 const PORT: u16 = 53;
 

@@ -1,9 +1,7 @@
 //! Enlarges the send buffer of the servers' UDP sockets, to hold replies that wait for ARP or neighbour
 //! discovery.
 //!
-//! If a neighbour is absent, the kernel keeps each datagram to that neighbour for 3 s. While the datagram
-//! waits, it counts against the socket's send buffer. With the default buffer, 100 queries a second from
-//! forged local addresses leave no room for any other reply.
+//! If a neighbour is absent, the kernel keeps each datagram to that neighbour for 3 s. While the datagram waits, it counts against the socket's send buffer. With the default buffer, 100 queries a second from forged local addresses leave no space for any other reply.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -11,11 +9,10 @@ use std::os::fd::AsFd;
 use nix::errno::Errno;
 use nix::sys::socket::{setsockopt, sockopt};
 
-/// The buffer size in bytes; the kernel doubles the value. That is more than the queues of all neighbours in
-/// a /24 hold (`unres_qlen_bytes` each). Memory is used only while replies wait.
+/// The buffer size in bytes. The kernel doubles the value. The result exceeds the combined queues of all neighbours in a /24 (`unres_qlen_bytes` each). Memory is used only while replies wait.
 const SIZE: usize = 32 << 20;
 
-/// A process without `CAP_NET_ADMIN` gets at most `net.core.wmem_max`.
+/// Enlarges the socket's send buffer. A process without `CAP_NET_ADMIN` gets at most `net.core.wmem_max`.
 pub fn enlarge(socket: &impl AsFd) -> io::Result<()> {
     match setsockopt(socket, sockopt::SndBufForce, &SIZE) {
         Err(Errno::EPERM) => Ok(setsockopt(socket, sockopt::SndBuf, &SIZE)?),

@@ -38,7 +38,7 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
                 log_panic(done);
                 continue;
             }
-            // Bound the tasks: those that lost their slot must end before a flood starts more.
+            // Limit the number of tasks. Evicted tasks must end before a flood can start more.
             ready = socket.readable(), if pending.len() < 2 * PENDING_LIMITS.max_total => ready,
         };
         if let Err(error) = ready.and_then(|()| {
@@ -106,7 +106,7 @@ pub fn send(socket: &UdpSocket, client: SocketAddr, reply: &[u8]) {
     }
 }
 
-/// Logs a panic in a query's task. It loses only that query, but it is a bug.
+/// Logs a panic in a query's task. Such a panic loses only that query, but it is a bug.
 fn log_panic(done: Result<(), tokio::task::JoinError>) {
     if let Err(error) = done
         && error.is_panic()

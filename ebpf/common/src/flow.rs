@@ -14,9 +14,9 @@
 
 use crate::Address;
 
-/// `FlowKey::kind`: a service's VIP; `server` is the VIP and the port dialed.
+/// A value of `FlowKey::kind`: the flow goes to a service's VIP. `server` is the VIP and the dialed port.
 pub const FLOW_VIP: u8 = 1;
-/// `FlowKey::kind`: a published port; `server` is the task and its port.
+/// A value of `FlowKey::kind`: the flow goes to a published port. `server` is the task and its port.
 pub const FLOW_MESH: u8 = 2;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -32,31 +32,30 @@ pub struct FlowKey {
     pub server_port_be: u16,
 }
 
-/// `forward`/`reverse` bit: the client has finished the handshake, or sent a datagram. In `reverse`: the task
-/// answered.
+/// A state bit. In `forward`, the client has finished the handshake or sent a datagram. In `reverse`, the task has responded.
 pub const SEEN: u8 = 1;
-/// `forward`/`reverse` bit: this side closed.
+/// `forward`/`reverse` bit: this side has sent a FIN.
 pub const FIN: u8 = 2;
-/// `forward`/`reverse` bit: this side reset.
+/// `forward`/`reverse` bit: this side has sent a reset.
 pub const RST: u8 = 4;
 /// `forward` bit: a FIN or reset had a wrong sequence number. From then on only the exact number counts.
 pub const STRICT_SEQUENCE: u8 = 16;
 /// `forward` bit: a reset had a wrong sequence number, and the task has sent nothing since.
 pub const UNVERIFIED_RST: u8 = 32;
-/// `forward` bit: a FIN had an unexpected sequence number. It counts once the task closes, too.
+/// `forward` bit: a FIN had an unexpected sequence number. That FIN is accepted once the task closes too.
 pub const UNVERIFIED_FIN: u8 = 64;
 /// `forward` bit: a UDP client sent again in a later second. A flow without responses, such as syslog, then
 /// counts as active.
 pub const SUSTAINED: u8 = 128;
 
-/// `FlowValue::origin`: the client came in by an uplink of the return node.
+/// `FlowValue::origin`: the client's packets arrived on an uplink of the return node.
 pub const ORIGIN_UPLINK: u8 = 1;
 /// `FlowValue::origin`: the client is the return node itself.
 pub const ORIGIN_HOST: u8 = 2;
 
 /// `FlowValue::flags`: replies leave from the task's node.
 pub const FLOW_DSR: u8 = 1;
-/// `FlowValue::flags`: the client dialed a floating IP, so replies leave through its holder.
+/// `FlowValue::flags`: the client dialed a floating IP, so replies leave through the address's active node.
 pub const FLOW_INGRESS: u8 = 2;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -68,7 +67,7 @@ pub struct FlowValue {
     pub task: Address,
     pub dialed_port_be: u16,
     pub task_port_be: u16,
-    /// Each direction has its own byte, so that two CPUs do not undo each other's bits.
+    /// The state bits of the client's direction. Each direction has its own byte, so that two CPUs do not overwrite each other's bits.
     pub forward: u8,
     pub reverse: u8,
     pub origin: u8,
@@ -76,18 +75,16 @@ pub struct FlowValue {
     pub flags: u8,
     /// The entry node of the client's last packet.
     pub return_node: u32,
-    /// Seconds of CLOCK_MONOTONIC.
+    /// The time of the last packet, in seconds of CLOCK_MONOTONIC.
     pub last_seen_s: u32,
     /// The client's real port if the key has a SNAT port; otherwise 0.
     pub client_port_be: u16,
     pub pad: u16,
-    /// TCP only. During the handshake, this is the number that the client must acknowledge. Afterwards, it
-    /// approximates the client's next sequence number. Once the task has sent a FIN, it is the sequence
-    /// number of that segment.
+    /// A TCP sequence number. During the handshake, this is the number that the client must acknowledge. Afterwards, it approximates the client's next sequence number. Once the task has sent a FIN, it is the sequence number of that segment.
     pub sequence: u32,
 }
 
-/// Ports of a fragmented datagram, from its first fragment.
+/// Identifies a fragmented datagram. The map's value holds the ports from the first fragment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct FragmentKey {

@@ -7,10 +7,10 @@ use crate::{Address, PUBLISHED_V6, PublishedKey};
 /// EtherType of announcements (IEEE 802, local experimental 2). The MAC addresses hold a
 /// [`crate::MeshHeader`] whose `node` is the receiver. The payload is a list of [`Announcement`]s.
 pub const ETHERTYPE_ROUTES: u16 = 0x88b6;
-/// Announcements in one frame. The frame fits into an encrypted tunnel over a link with an MTU of 1,280.
+/// The max number of announcements in one frame. The frame fits into an encrypted tunnel over a link with an MTU of 1,280.
 pub const MAX_ANNOUNCEMENTS: usize = 16;
 
-/// Key of `ROUTES`: a flow as the client's packets show it.
+/// The key of `ROUTES`: a flow's tuple as it appears in the client's packets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct RouteKey {
@@ -52,7 +52,7 @@ pub struct RouteValue {
     pub node: u32,
     /// The task's index in the port's list when the route was stored.
     pub task: u32,
-    /// Second of CLOCK_MONOTONIC of the last announcement.
+    /// The time of the last announcement, in seconds of CLOCK_MONOTONIC.
     pub announced_s: u32,
 }
 

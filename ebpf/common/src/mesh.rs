@@ -24,9 +24,9 @@ pub const MESH_UNSETTLED: u8 = 4;
 pub struct Cursor {
     /// The low bits of a version of the entry node's task list.
     pub version: u16,
-    /// Below 16.
+    /// The phase of the search. It is below 16.
     pub phase: u8,
-    /// Below 16.
+    /// The column of the row. It is below 16.
     pub column: u8,
 }
 
@@ -37,7 +37,7 @@ pub struct MeshHeader {
     pub hop: u8,
     pub flags: u8,
     pub cursor: Cursor,
-    /// The entry node. In a reply, the task's node.
+    /// The index of the entry node. In a reply, it is the index of the task's node.
     pub node: u32,
 }
 
@@ -58,7 +58,7 @@ impl MeshHeader {
         Self::new(MESH_REPLY, node)
     }
 
-    /// Destination and source MAC address.
+    /// Encodes the header as the destination and source MAC addresses.
     #[inline(always)]
     pub const fn macs(self) -> ([u8; 6], [u8; 6]) {
         let [high, low] = self.cursor.version.to_be_bytes();

@@ -30,7 +30,7 @@ impl From<&TaskValue> for Candidate {
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(C)]
 struct Column {
-    /// 0 if the column is empty.
+    /// The task's score, or 0 if the column is empty.
     score: u64,
     node: u32,
     index: u16,
@@ -44,7 +44,7 @@ pub struct Ranking {
     seed: u64,
     row: u32,
     pad: u32,
-    /// Sorted by descending score.
+    /// The columns, sorted by descending score.
     columns: [Column; COLUMNS],
 }
 
@@ -116,8 +116,7 @@ impl Ranking {
         column_of(&self.columns, column).map_or(0, |column| column.node)
     }
 
-    /// The version, at most `version`, in which this record may have made a node leave the row; 0 if there is
-    /// none. `self` must be the complete ranking at `version`.
+    /// Returns the version, at most `version`, in which this task record may have made a node leave the row. Returns 0 if there is no such version. `self` must be the complete ranking at `version`.
     ///
     /// A node leaves a row when its own task is retired, or when a new task pushes it out of a full row.
     #[inline(always)]

@@ -12,7 +12,7 @@ pub struct Sample {
     pub destination: Address,
     /// The task behind a virtual IP or a published port. All zeros if no task was selected.
     pub task: Address,
-    /// VNI; 0: not known.
+    /// The network's VNI, or 0 if it is unknown.
     pub network: u32,
     /// The receiving interface.
     pub ifindex: u32,
@@ -26,7 +26,7 @@ pub struct Sample {
     pub destination_port_be: u16,
     pub task_port_be: u16,
     pub protocol: u8,
-    /// Number of the [`crate::DropReason`]; 0: the packet was sent on.
+    /// The number of the [`crate::DropReason`], or 0 if the packet was forwarded.
     pub dropped: u8,
     /// 1 if the packet is a TCP reset that means "connection refused".
     pub refuses: u8,

@@ -16,7 +16,7 @@ pub struct Dialed {
     /// The translated destination. Replies come from this address.
     pub placeholder_be: u32,
     pub port_be: u16,
-    /// 0: an empty slot.
+    /// 0 if the slot is empty.
     pub used: u16,
 }
 

@@ -66,7 +66,7 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) ->
     if segment.flags & TCP_ACK == 0 || flow.reverse & SEEN == 0 || !acknowledges_syn {
         return false;
     }
-    // A reset before this packet was forged, or was the task's answer to a forged packet.
+    // Any earlier reset was forged, or was the task's response to a forged packet.
     flow.forward = SEEN | end;
     flow.reverse &= !RST;
     flow.sequence = segment.sequence;
@@ -118,8 +118,7 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
         flow.sequence = segment.sequence.wrapping_add(1);
         return;
     }
-    // A task sends data only to a client whose handshake it has accepted, such as one that answered an
-    // earlier SYN cookie.
+    // A task sends data only after it has accepted the client's handshake, for example through an earlier SYN cookie.
     if !is_established(flow) && !segment.has_data && closes(segment) == 0 {
         return;
     }
@@ -170,7 +169,7 @@ pub const fn acknowledges_close(value: &FlowValue, acknowledged: u32) -> bool {
             < MAX_BEHIND + MAX_LAST_SEGMENT
 }
 
-/// TCP: the handshake is finished. UDP: the task has answered.
+/// Whether the flow is established. For TCP, the handshake is finished. For UDP, the task has responded.
 #[inline(always)]
 pub const fn is_established(value: &FlowValue) -> bool {
     value.reverse & SEEN != 0 && value.forward & SEEN != 0
@@ -186,11 +185,11 @@ pub const fn is_open(value: &FlowValue) -> bool {
 /// kind of flow has its own table, so that a flood of one kind cannot evict the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HalfOpen {
-    /// TCP to published ports.
+    /// The table for TCP flows to published ports.
     Connections,
-    /// UDP to published ports.
+    /// The table for UDP flows to published ports.
     Datagrams,
-    /// From containers to virtual IPs.
+    /// The table for flows from containers to virtual IPs.
     Vip,
 }
 
@@ -213,12 +212,11 @@ pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
     let either = value.forward | value.reverse;
     match protocol {
         TCP if either & RST != 0 => 10,
-        // Covers the task's TIME_WAIT. Meanwhile, a colliding flow of the client gets a SNAT port.
+        // This timeout covers the task's TIME_WAIT. Meanwhile, a colliding flow of the client gets a SNAT port.
         TCP if is_closed(value) => 60,
         TCP if !is_established(value) => 30,
         TCP if either & FIN != 0 => 300,
-        // A task does not answer a reset outside of its window, so the flow must outlive the two hours of
-        // TCP's keepalive.
+        // A task does not respond to a reset outside of its window, so the flow must outlive the two hours of TCP's keepalive.
         TCP if either & UNVERIFIED_RST != 0 => 3 * 3600,
         TCP => 24 * 3600,
         _ if value.reverse & SEEN != 0 => 120,

@@ -21,7 +21,7 @@ pub const OVERLAY: u32 = 3;
 pub const SYN_BUCKETS: u32 = 1 << 16;
 /// The size of `OPENED` (128 KiB). The senders in one bucket share a quota.
 pub const SENDER_BUCKETS: u32 = 1 << 14;
-/// Size of `BULK`; streams share slots.
+/// The number of slots in `BULK`. Several streams may share a slot.
 pub const BULK_SLOTS: u32 = 4096;
 /// The EtherType of overlay path tests (IEEE 802, local experimental). The programs pass these packets to the
 /// stack, where the agent receives them.
@@ -45,7 +45,7 @@ pub const MARK_SILENT: u32 = 2;
 /// of this period, in seconds of CLOCK_MONOTONIC.
 pub const RECOVERY_TIME_S: u32 = SETTLE_TIME_S;
 
-/// Written into the programs' read-only data when they are loaded.
+/// The node's configuration. The loader writes it into the programs' read-only data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Config {
@@ -75,17 +75,16 @@ pub struct InterfaceValue {
     /// The container's address on this interface, and the VIP of its service.
     pub address: Address,
     pub vip: Address,
-    /// The record of `network`.
+    /// A copy of the `NETWORKS` entry for `network`.
     pub network_config: NetworkValue,
-    /// The network of `ingress`, the container's address for mesh flows. Both are zero if the container has
-    /// no such address.
+    /// The VNI of the address `ingress`, at which the container receives mesh flows. Both fields are zero if the container has no such address.
     pub ingress_network: u32,
     /// The last four bytes of the container's MAC address on this interface. See [`crate::mac_with_tail`].
     pub mac_tail: u32,
     pub ingress: Address,
 }
 
-/// `SOURCES`: the addresses a container may send with.
+/// The key of `SOURCES`, which lists the source addresses that each container may use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct SourceKey {
@@ -112,7 +111,7 @@ pub const NETWORK_SUBNETS: u32 = 4;
 /// `NetworkValue::flags`: packets between nodes must use the encrypted tunnel.
 pub const NETWORK_ENCRYPTED: u32 = 8;
 
-/// `NETWORKS`: by VNI, see [`KEY_V6`].
+/// The value of `NETWORKS`. The key is the VNI, with [`KEY_V6`] for IPv6.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct NetworkValue {
@@ -146,7 +145,7 @@ pub struct EndpointValue {
     pub kind: u32,
     pub flags: u32,
     pub node: u32,
-    /// Host side of its veth; 0 on other nodes.
+    /// The ifindex of the host side of the endpoint's veth, or 0 if the endpoint is on another node.
     pub ifindex: u32,
     /// The number of backends, if the endpoint is a VIP.
     pub backends: u32,
@@ -172,7 +171,7 @@ pub struct BackendValue {
     pub spare: u32,
 }
 
-/// `NODES`: by node index.
+/// The value of `NODES`. The key is the node index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct NodeValue {
@@ -207,15 +206,15 @@ pub struct OwnAddressValue {
     pub pad: u16,
 }
 
-/// `HOLDERS`: the current holder of each floating IP. The probe thread writes this map.
+/// `HOLDERS`: the active node of each floating IP. The probe thread writes this map.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct HolderValue {
-    /// 0 if the holder is unknown.
+    /// The index of the active node, or 0 if it is unknown.
     pub node: u32,
     /// The time of the last update, in seconds of CLOCK_MONOTONIC. See [`HOLDER_TTL_S`].
     pub updated_s: u32,
-    /// The end of this node's lease, in nanoseconds of CLOCK_MONOTONIC. 0 if this node is not the holder.
+    /// The end of this node's lease, in nanoseconds of CLOCK_MONOTONIC. 0 if this node is not the active node.
     pub until_ns: u64,
 }
 
@@ -241,7 +240,7 @@ pub struct LocalAddressValue {
 /// `PublishedKey::protocol`: marks the port's entry for IPv6 clients, which lists the tasks' IPv6 addresses.
 pub const PUBLISHED_V6: u16 = 1 << 8;
 
-/// `PUBLISHED`: by protocol, port and, optionally, a dedicated floating IP.
+/// The key of `PUBLISHED`: a protocol, a port and, optionally, a dedicated floating IP.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct PublishedKey {
@@ -255,11 +254,10 @@ pub struct PublishedKey {
 #[repr(C)]
 pub struct PublishedValue {
     pub seed: u64,
-    /// First row in `ROWS`, or [`NO_ROWS`]. Swapped as a whole, so a packet sees the old table or the new
-    /// one.
+    /// The index of the port's first row in `ROWS`, or [`NO_ROWS`]. The table is swapped atomically, so a packet sees either the old table or the new one.
     pub rows_base: u32,
     pub rows_mask: u32,
-    /// First task in `TASKS`.
+    /// The index of the port's first task in `TASKS`.
     pub tasks_base: u32,
     pub tasks: u32,
     pub network: u32,
@@ -273,7 +271,7 @@ pub struct PublishedValue {
     /// CLOCK_MONOTONIC. Each change gets a higher version. 0: the port has never changed. Versions of
     /// different nodes are not comparable.
     pub version: u32,
-    /// The set in `ALLOWED` that a client must be in; 0: everybody may connect.
+    /// The set in `ALLOWED` that a client must be in, or 0 if everybody may connect.
     pub allowed: u32,
 }
 
@@ -305,17 +303,15 @@ pub const fn is_recent(version: u32, now_s: u32) -> bool {
 pub mod published {
     /// Replies leave from the task's node.
     pub const DSR: u32 = 1;
-    /// Published by the node's Docker Engine: the programs only check who may connect, and leave the rest to
-    /// the node's stack.
+    /// The node's Docker Engine publishes the port. The programs only check who may connect, and leave the rest to the node's stack.
     pub const HOST: u32 = 2;
     /// The client's address alone chooses the row, so all connections of one client reach one task.
     pub const BY_CLIENT: u32 = 4;
     /// Set by the loader after [`BY_CLIENT`] has changed: open connections may have begun in another row.
     pub const AFFINITY_CHANGED: u32 = 8;
-    /// The service still runs in Docker Swarm. Packets to the node's own addresses go to its firewall, which
-    /// passes them on.
+    /// The service still runs in Docker Swarm. Packets to the node's own addresses go to the node's firewall, which forwards them.
     pub const PASSED: u32 = 16;
-    /// The port may have had [`PASSED`]. The TCP connections of that time still go to the firewall.
+    /// The port may have had [`PASSED`] earlier. TCP connections from that time still go to the firewall.
     pub const WAS_PASSED: u32 = 32;
 }
 
@@ -372,15 +368,14 @@ impl TaskValue {
     }
 }
 
-/// Rows of all tables together (4 MiB). Tables only save time: see [`NO_ROWS`].
+/// The capacity of `ROWS`, for all tables together (4 MiB). Tables are only an optimization: see [`NO_ROWS`].
 pub const MAX_ROWS: u32 = 1 << 19;
 /// The capacity of `TASKS` (10 MiB). It fits a full ingress network (/16) in both address families twice,
 /// because a new list is written beside the old one.
 pub const MAX_TASKS: u32 = 1 << 18;
-/// Entries of `PUBLISHED`. The managers accept 40,000 ports (`control/orchestrator/src/network/ports.rs`),
-/// and each has up to two entries.
+/// The capacity of `PUBLISHED`. The managers accept 40,000 ports (`control/orchestrator/src/network/ports.rs`), and each has up to two entries.
 pub const MAX_PUBLISHED: u32 = 1 << 17;
-/// The part of `PUBLISHED` that ports with [`published::HOST`] may take.
+/// The max number of entries in `PUBLISHED` for ports with [`published::HOST`].
 pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;
 
 const _: () = assert!(size_of::<Config>() == 44);

@@ -1,8 +1,4 @@
-//! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and
-//! read its counters. `attachments` attaches and upgrades the programs, `publish` writes published ports, and
-//! `flows` counts and expires flows. `liveness` records dead nodes and the holders of floating IPs.
-//! `sockets` serves local processes, and `watch` reports who talks to whom. `routes` announces displaced
-//! flows.
+//! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and read its counters. `attachments` attaches and upgrades the programs, `publish` writes published ports, and `flows` counts and expires flows. `liveness` records dead nodes and the active nodes of floating IPs. `sockets` serves local processes, and `watch` samples packets for `skep flows`. `routes` announces displaced flows.
 
 mod attachments;
 mod flows;
@@ -71,7 +67,7 @@ pub enum DatapathError {
     Close { first: Box<DatapathError>, more: usize },
 }
 
-/// The programs, and the number of their maps' layout.
+/// A compiled eBPF object, and the layout version of its maps.
 #[derive(Debug, Clone, Copy)]
 pub struct Build {
     pub layout: u32,
@@ -103,7 +99,7 @@ pub struct Datapath {
     requested_hook: Hook,
     /// The groups of socket programs for which this build is attached.
     sockets: BTreeSet<Group>,
-    /// Pins of other layouts.
+    /// The pin directories of other layouts.
     older: Vec<PathBuf>,
     /// The layout whose programs keep forwarding until the first sync has filled the new maps.
     previous: Option<PreviousLayout>,
@@ -123,8 +119,7 @@ impl fmt::Debug for Datapath {
 }
 
 impl Datapath {
-    /// Loads the programs, or takes over what an earlier agent pinned. Maps are kept as they are. Programs of
-    /// the same build and constants are kept, too; others are replaced in place.
+    /// Loads the programs, or takes over the programs and maps that an earlier agent pinned. Maps are left unchanged. Programs of the same build and constants are left unchanged too. Other programs are replaced in place.
     ///
     /// # Errors
     /// See [`DatapathError`]. Programs that are already pinned keep forwarding.
@@ -135,7 +130,7 @@ impl Datapath {
     /// Like [`Datapath::open`], but uses `hook` regardless of the kernel's version.
     ///
     /// # Errors
-    /// As [`Datapath::open`].
+    /// See [`Datapath::open`].
     pub fn open_at(config: DatapathConfig, hook: Hook) -> Result<Self, DatapathError> {
         Self::open_build(config, hook, Build::THIS)
     }
@@ -143,7 +138,7 @@ impl Datapath {
     /// Like [`Datapath::open_at`], but with the programs of another build. Upgrade tests use this.
     ///
     /// # Errors
-    /// As [`Datapath::open`].
+    /// See [`Datapath::open`].
     pub fn open_build(config: DatapathConfig, hook: Hook, build: Build) -> Result<Self, DatapathError> {
         bpffs::prepare(&config.pin_dir)?;
         let pins = config.pin_dir.join(format!("v{}", build.layout));
@@ -198,7 +193,7 @@ impl Datapath {
         )
     }
 
-    /// Makes the kernel's maps and attachments equal to `tables`; additions before removals.
+    /// Makes the kernel's maps and attachments match `tables`. Entries are added before others are removed.
     ///
     /// # Errors
     /// Stops at the first map that cannot be written. A later call resumes there. Failures to attach an
@@ -237,7 +232,7 @@ impl Datapath {
         Ok(self.maps.contents.prune(desired)?)
     }
 
-    /// Packets dropped so far, by reason; reasons that never occurred are left out.
+    /// Returns the number of dropped packets for each reason. Reasons that never occurred are left out.
     ///
     /// # Errors
     /// When the counters cannot be read.
@@ -249,7 +244,7 @@ impl Datapath {
         Ok(named.filter(|(_, count)| *count > 0).collect())
     }
 
-    /// Packets so far, by verdict.
+    /// Returns the number of packets for each verdict.
     ///
     /// # Errors
     /// When the counters cannot be read.
@@ -297,8 +292,7 @@ impl Datapath {
         }
     }
 
-    /// Detaches all programs of any build that are pinned there, and deletes the pins, without loading
-    /// anything.
+    /// Detaches the programs of all builds that are pinned in `pin_dir`, and deletes the pins. Loads nothing.
     ///
     /// # Errors
     /// When some pins cannot be removed. The others are still removed.
@@ -325,8 +319,7 @@ fn need_ipv6(tables: &Tables) -> bool {
         || networks.any(|network| network.subnet.addr().is_ipv6())
 }
 
-/// Reads the MAC addresses of the interfaces of floating IPs. They are not cached, because those of
-/// bonds and bridges change.
+/// Reads the MAC addresses of the interfaces of floating IPs. The addresses are not cached, because the MAC address of a bond or bridge can change.
 fn macs(tables: &Tables, report: &mut SyncReport) -> BTreeMap<u32, [u8; 6]> {
     let interfaces: BTreeSet<u32> = tables.ingress.iter().map(|entry| entry.ifindex).collect();
     let mut macs = BTreeMap::new();

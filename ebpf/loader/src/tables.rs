@@ -16,16 +16,16 @@ use ipnet::{IpNet, Ipv4Net};
 /// The settings that are fixed for the lifetime of a node's data plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatapathConfig {
-    /// Directory on a bpffs that belongs to this node alone; made if it is missing.
+    /// A directory on a bpffs that belongs to this node alone. It is created if it is missing.
     pub pin_dir: PathBuf,
     /// The flow-based VXLAN device (`external nolearning`), in the caller's network namespace.
     pub vxlan_ifindex: u32,
     /// The VXLAN device for encrypted networks; 0 if there is none. Its socket is reachable only through the
     /// WireGuard device.
     pub tunnel_ifindex: u32,
-    /// `skep1`: the end of the node's own veth pair that carries `from_host`.
+    /// The index of `skep1`, the end of the node's own veth pair to which `from_host` is attached.
     pub host_ifindex: u32,
-    /// `skep0`: the end the node's stack sends to and receives from.
+    /// The index of `skep0`, the end of that veth pair that the node's stack uses.
     pub host_peer_ifindex: u32,
     /// This node's committed index.
     pub node_index: u32,
@@ -33,18 +33,17 @@ pub struct DatapathConfig {
     pub mesh_vni: u32,
     /// VNI of mesh packets that were forwarded once already.
     pub mesh_vni_forwarded: u32,
-    /// Address of the node's DNS resolver; its DNS is always reachable from containers.
+    /// The address of the node's DNS resolver. Containers can always reach its DNS port.
     pub resolver: Ipv4Addr,
-    /// Link-local address that stands for "a published port of this node" in the node's own traffic.
+    /// The link-local address that represents this node's published ports in the node's own traffic.
     pub mesh_address: Ipv4Addr,
-    /// TCP port of the managers, out of containers' reach.
+    /// The TCP port of the managers. Containers cannot reach it.
     pub control_port: u16,
-    /// UDP port of the probes between nodes, out of containers' reach.
+    /// The UDP port of the probes between nodes. Containers cannot reach it.
     pub probe_port: u16,
-    /// UDP port of the VXLAN device, out of containers' reach.
+    /// The UDP port of the VXLAN device. Containers cannot reach it.
     pub data_path_port: u16,
-    /// Size of the table of established flows (half-open ones have a table of their own of an eighth of
-    /// this).
+    /// The size of the table of established flows. The table of half-open flows is an eighth as large.
     pub max_flows: u32,
 }
 
@@ -68,7 +67,7 @@ pub struct Tables {
     pub ingress: Vec<IngressEntry>,
     /// Whether the routing mesh uses the encrypted tunnel.
     pub mesh_encrypted: bool,
-    /// TCP port of the node's metrics on the resolver's address. Containers reach nothing else there but DNS.
+    /// The TCP port of the node's metrics on the resolver's address. On that address, containers can reach only this port and DNS.
     pub metrics_port: Option<u16>,
     pub gwbridge: Option<GwbridgeEntry>,
     pub routers: Vec<RouterEntry>,
@@ -90,7 +89,7 @@ pub struct GwbridgeEntry {
 pub struct RouterEntry {
     pub vni: u32,
     pub address: Ipv4Addr,
-    /// At most [`skep_ebpf_common::MAX_ROUTED_NETWORKS`].
+    /// The routed networks. There are at most [`skep_ebpf_common::MAX_ROUTED_NETWORKS`].
     pub networks: Vec<Ipv4Net>,
 }
 
@@ -98,7 +97,7 @@ pub struct RouterEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IngressEntry {
     pub address: IpAddr,
-    /// The interface on which this node answers ARP while it holds the address. 0 if the node cannot hold it.
+    /// The interface on which this node answers ARP while it is the address's active node. 0 if the node cannot become active.
     pub ifindex: u32,
     /// Whether the address serves only the ports that are published on it explicitly.
     pub dedicated: bool,
@@ -108,7 +107,7 @@ pub struct IngressEntry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeEntry {
     pub index: u32,
-    /// Outer address of its VXLAN packets.
+    /// The outer address of the node's VXLAN packets.
     pub underlay: IpAddr,
     /// The overlay's path MTU to the node, in bytes.
     pub mtu: u32,
@@ -123,7 +122,7 @@ pub struct NodeEntry {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UplinkEntry {
     pub ifindex: u32,
-    /// The node's own addresses on which published ports answer.
+    /// The node's own addresses on which published ports are served.
     pub addresses: Vec<IpAddr>,
     pub kind: UplinkKind,
     pub has_default_route: bool,
@@ -139,7 +138,7 @@ pub enum UplinkKind {
     Ethernet,
     /// Packets have no link-layer header.
     RawIp,
-    /// `ports` are interface indexes.
+    /// The interface is a bridge. `ports` are the interface indexes of its ports.
     Bridge { mac: [u8; 6], ports: Vec<u32> },
     /// The interface gets no program. Its clients reach published ports through the firewall.
     Unattached,
@@ -148,7 +147,7 @@ pub enum UplinkKind {
 /// An overlay network (or the ingress network).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkEntry {
-    /// 4096 and above, below 2^24.
+    /// The network's VNI. It is at least 4096, and below 2^24.
     pub vni: u32,
     pub subnet: IpNet,
     /// Whether the network has further subnets. Its endpoints then determine which addresses belong to it.
@@ -158,7 +157,7 @@ pub struct NetworkEntry {
     pub mtu: u32,
     /// Whether external traffic is blocked. The resolver stays reachable.
     pub internal: bool,
-    /// The network that mesh flows are translated into.
+    /// Whether this is the ingress network, which mesh flows are translated into.
     pub ingress: bool,
     /// Packets between nodes go through the tunnel only.
     pub encrypted: bool,
@@ -169,16 +168,16 @@ pub struct NetworkEntry {
 pub struct EndpointEntry {
     pub vni: u32,
     pub address: IpAddr,
-    /// Index of the node it lives on.
+    /// The index of the endpoint's node.
     pub node: u32,
-    /// Set for endpoints of this node.
+    /// The local interface and container. Set only for endpoints on this node.
     pub local: Option<LocalEndpoint>,
 }
 
 /// The interface and container of a local endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalEndpoint {
-    /// Host side of its veth.
+    /// The host side of the endpoint's veth.
     pub ifindex: u32,
     /// A unique, nonzero number for the container. All its endpoints share it.
     pub container: u32,
@@ -189,22 +188,21 @@ pub struct LocalEndpoint {
 pub struct ServiceEntry {
     pub vni: u32,
     pub vip: IpAddr,
-    /// Addresses of its running tasks in that network. Empty: clients are refused at once.
+    /// The addresses of the service's running tasks in that network. If the list is empty, clients are refused at once.
     pub backends: Vec<IpAddr>,
 }
 
-/// A port published on every node. A service may have thousands. They must be adjacent in [`Tables`] to share
-/// their task list.
+/// A port that is published on every node. A service may have thousands of ports. They must be adjacent in [`Tables`] to share their task list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishedEntry {
     pub protocol: Protocol,
     pub published_port: u16,
     pub target_port: u16,
-    /// Same on every node: from the service's record.
+    /// The hash seed from the service's record. It is the same on every node.
     pub seed: u64,
     /// Base-2 logarithm of the number of rows; 4 to 14.
     pub rows_log2: u8,
-    /// Version of the row algorithm: [`crate::rows::ALGORITHM`] is the only one yet.
+    /// The version of the row algorithm. [`crate::rows::ALGORITHM`] is the only version so far.
     pub algorithm: u32,
     /// VNI of the ingress network the tasks' addresses belong to.
     pub ingress_vni: u32,
@@ -213,9 +211,9 @@ pub struct PublishedEntry {
     /// The port's dedicated floating IP. `None` means the node's addresses and all floating IPs that
     /// are not dedicated.
     pub floating_ip: Option<IpAddr>,
-    /// Networks of the clients that may connect from outside; empty: everybody may.
+    /// The networks of the clients that may connect from outside. If the list is empty, everybody may connect.
     pub allowed: Arc<[IpNet]>,
-    /// Empty: clients are refused at once.
+    /// The tasks behind the port. If the list is empty, clients are refused at once.
     pub tasks: Arc<[PublishedTask]>,
 }
 
@@ -224,11 +222,11 @@ pub struct PublishedEntry {
 pub struct PublishedTask {
     /// 64-bit hash of the task's id, the same on every node.
     pub task_hash: u64,
-    /// Its address in the ingress network.
+    /// The task's address in the ingress network.
     pub address: IpAddr,
-    /// Index of the node it runs on.
+    /// The index of the task's node.
     pub node: u32,
-    /// It keeps the flows it has and gets no new ones.
+    /// A draining task keeps its flows, but gets no new ones.
     pub draining: bool,
 }
 
@@ -262,8 +260,7 @@ pub struct SyncReport {
     pub attached: Vec<u32>,
     /// Interfaces a program was detached from.
     pub detached: Vec<u32>,
-    /// Interfaces that could not be attached (typically: the veth is gone already), with the reason. Try
-    /// again with the next sync.
+    /// The interfaces to which a program could not be attached, with the reason. Typically, the veth is already gone. The next sync retries.
     pub failed: Vec<(u32, String)>,
     /// Ports that could not be published as requested, with the reason.
     pub refused: Vec<(u16, String)>,

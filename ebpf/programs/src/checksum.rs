@@ -18,7 +18,7 @@ pub fn sum(bytes: &[u8], start: u32) -> u32 {
     total
 }
 
-/// Folds a sum into 16 bits, carries added back. Good for sums of up to 64 kB.
+/// Folds a sum into 16 bits by adding the carries back. Correct for sums over up to 64 kB of data.
 #[inline(always)]
 pub const fn fold(mut total: u32) -> u16 {
     total = (total & 0xffff) + (total >> 16);

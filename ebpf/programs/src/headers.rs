@@ -31,7 +31,7 @@ pub struct Tuple<A = u32> {
 }
 
 impl<A> Tuple<A> {
-    /// The tuple of the packet that would answer this one.
+    /// The tuple of a reply to this packet.
     #[inline(always)]
     pub fn reversed(self) -> Self {
         Self {
@@ -55,21 +55,21 @@ pub const FORM_ERROR: u8 = 3;
 /// `Headers::form`: later fragment that would change the transport header of its first one (RFC 1858).
 pub const FORM_OVERLAPPING: u8 = 4;
 
-/// What the programs know about an IP packet.
+/// The parsed headers of an IP packet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Headers<A = u32> {
-    /// For flow look-up; see [`FORM_ERROR`].
+    /// The tuple for the flow look-up. See [`FORM_ERROR`].
     pub tuple: Tuple<A>,
     /// The packet's own addresses.
     pub source_be: A,
     pub destination_be: A,
-    /// See `FragmentKey`.
+    /// The datagram's ID. See `FragmentKey`.
     pub datagram: u32,
     /// TCP: sequence and acknowledgement number.
     pub sequence: u32,
     pub acknowledged: u32,
-    /// Length of the IP packet in bytes as its header says.
+    /// The length of the IP packet in bytes, according to its header.
     pub length: u16,
     /// The flow's protocol. See [`FORM_ERROR`].
     pub protocol: u8,

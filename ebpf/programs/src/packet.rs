@@ -10,11 +10,11 @@ pub const L3: usize = 14;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AccessError;
 
-/// Access to a packet by helper calls. `Err` leaves the packet usable but perhaps half changed: drop it.
+/// Access to a packet through helper calls. After an error, the packet may be partly rewritten and must be dropped.
 pub trait Packet {
     /// Reads `N` bytes.
     fn load<const N: usize>(&self, offset: usize) -> Result<[u8; N], AccessError>;
-    /// Writes `N` bytes, checksums untouched.
+    /// Writes `N` bytes without updating checksums.
     fn store<const N: usize>(&mut self, offset: usize, bytes: &[u8; N]) -> Result<(), AccessError>;
     /// Updates an IP header checksum for a 32-bit word that changes.
     fn replace_l3(&mut self, field: usize, from_be: u32, to_be: u32) -> Result<(), AccessError>;
@@ -30,8 +30,7 @@ pub trait Packet {
     fn load_ipv6_address(&self, offset: usize, to: &mut Address) -> Result<(), AccessError>;
     /// Writes an IPv6 address without updating checksums.
     fn store_ipv6_address(&mut self, offset: usize, address: &Address) -> Result<(), AccessError>;
-    /// Updates a TCP/UDP/ICMPv6 checksum for an address of the packet's own IPv6 header that
-    /// [`Packet::replace_ipv6_address`] writes.
+    /// Updates a TCP/UDP/ICMPv6 checksum for a changed address in the packet's IPv6 header. [`Packet::replace_ipv6_address`] writes the address itself.
     fn replace_l4_ipv6_address(
         &mut self,
         field: usize,

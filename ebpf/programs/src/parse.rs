@@ -14,7 +14,7 @@ pub struct Ethernet {
     pub ethertype: u16,
 }
 
-/// `None`: shorter than the header.
+/// Reads the Ethernet header. Returns `None` if the frame is too short.
 #[inline(always)]
 pub fn ethernet<P: Packet>(packet: &P) -> Option<Ethernet> {
     let b: [u8; L3] = packet.load(0).ok()?;
@@ -25,7 +25,7 @@ pub fn ethernet<P: Packet>(packet: &P) -> Option<Ethernet> {
     })
 }
 
-/// Reads the IP packet in an Ethernet frame. `None`: malformed or cut off.
+/// Reads the IP packet in an Ethernet frame. Returns `None` if it is malformed or truncated.
 #[inline(always)]
 pub fn ip<A: Ip, P: Packet>(packet: &P) -> Option<Headers<A>> {
     let mut headers = Headers::default();
@@ -74,7 +74,7 @@ fn transport<A: Ip, P: Packet>(packet: &P, headers: &mut Headers<A>) -> Option<(
     Some(())
 }
 
-/// An error whose embedded packet has no ports is an ordinary ICMP packet: no flow will match it.
+/// Parses the packet that an ICMP error quotes. If that packet has no ports, the error is treated as an ordinary ICMP packet and matches no flow.
 #[inline(always)]
 fn embedded<A: Ip, P: Packet>(packet: &P, headers: &mut Headers<A>) -> Option<()> {
     let start = headers.l4 as usize + 8;
@@ -106,7 +106,7 @@ pub struct Arp {
     pub target_be: u32,
 }
 
-/// `None`: not ARP for IPv4 over Ethernet, or cut off.
+/// Reads an ARP packet. Returns `None` if it is truncated or is not for IPv4 over Ethernet.
 #[inline(always)]
 pub fn arp<P: Packet>(packet: &P) -> Option<Arp> {
     let b: [u8; 28] = packet.load(L3).ok()?;

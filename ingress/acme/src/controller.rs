@@ -38,8 +38,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often an order is polled while it waits for the server or a gateway.
 const ORDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait after all nodes have a challenge response, because their gateways receive it slightly
-/// later.
+/// The extra delay after all nodes have a challenge response. It is needed because their gateways receive the response slightly later.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// How long a server is not contacted after it has failed.
 const SERVER_BACKOFF: Duration = Duration::from_secs(60);
@@ -385,8 +384,7 @@ impl Controller {
         Ok(self.acme.insert(acme))
     }
 
-    /// Records why an order is stuck. If the server refused the order, it has failed. Otherwise it continues
-    /// later.
+    /// Records an order's error. If the server refused the order, the order fails. Otherwise, it is retried later.
     async fn record_failure(
         &mut self,
         view: &PassContext,

@@ -5,14 +5,14 @@
 //! - [`certificate`]: parses a certificate, and checks that a key matches it.
 //! - [`names`]: which names a certificate covers.
 //! - [`settings`]: whether the swarm orders certificates, and from which server.
-//! - [`wanted`]: the names that services need certificates for.
-//! - [`stock`]: the stored certificates, orders and challenge responses.
+//! - [`desired`]: the names that services need certificates for.
+//! - [`inventory`]: the stored certificates, orders and challenge responses.
 //! - [`progress`]: an order's progress, and when it is retried.
 //! - [`renewal`]: when a certificate is renewed.
-//! - [`turns`]: how many orders may be placed, and which go first.
+//! - [`rate_limit`]: how many orders may be placed, and which go first.
 //! - [`plan`]: the next steps.
-//! - [`stand`]: the next request to the ACME server for one order.
-//! - [`shown`]: the rows of `skep gateway certificate ls`.
+//! - [`order_status`]: the next request to the ACME server for one order.
+//! - [`status`]: the rows of `skep gateway certificate ls`.
 
 pub mod certificate;
 pub mod desired;

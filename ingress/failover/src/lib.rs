@@ -2,10 +2,7 @@
 //! floating IP. `core/detector/timeout.rs` decides how soon a dead node is noticed, and
 //! `core/lease/owner.rs` decides who gets an address and when.
 //!
-//! The probes notice a dead node quickly, and the managers notice it slowly. The probes never move tasks.
-//! When several peers stop hearing from a node, the node is *marked*, and look-ups skip its tasks until it
-//! answers again. Each node keeps its own marks, and never stores them. Leases on addresses need no manager
-//! either. The managers only say which nodes may hold an address and which nodes vote.
+//! The probes detect a dead node quickly, and the managers detect it slowly. The probes never move tasks. When several peers stop receiving from a node, it is *marked* as dead, and look-ups skip its tasks until it responds again. Each node keeps its own marks, in memory only. Leases on addresses need no manager either. The managers only configure which nodes may hold an address and which nodes vote.
 //!
 //! - [`core::message`] encodes a datagram, and signs it with the swarm's key ([`core::keys`]).
 //! - [`core::detector`] decides which nodes are alive.

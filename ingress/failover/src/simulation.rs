@@ -7,7 +7,7 @@ mod leases;
 mod marks;
 mod sim;
 
-/// How many seeds a test runs: more by hand, with SKEP_SEEDS; from one on, with SKEP_SEED.
+/// The seeds for a test. `SKEP_SEEDS` overrides their number, and `SKEP_SEED` sets the first seed.
 fn seeds(count: u64) -> impl Iterator<Item = u64> {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let first: Option<u64> = number("SKEP_SEED");

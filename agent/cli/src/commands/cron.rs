@@ -1,5 +1,4 @@
-//! Defines the options of `skep cron ls`, `run`, `format_history`, `on` and `off`, and prints their tables.
-//! Schedules are stored as service labels, which `control/orchestrator/src/cron.rs` interprets.
+//! Defines the options of `skep cron ls`, `run`, `history`, `on` and `off`, and prints their tables. Schedules are stored as service labels, which `control/orchestrator/src/cron.rs` interprets.
 
 use clap::Subcommand;
 use skep_client::escape;
@@ -37,7 +36,7 @@ pub enum CronCommand {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or refuses.
+/// Fails if the agent is unreachable or rejects the request.
 pub async fn run(command: CronCommand) -> anyhow::Result<()> {
     match command {
         CronCommand::Ls(output) => output

@@ -50,7 +50,7 @@ pub enum UiCommand {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or refuses.
+/// Fails if the agent is unreachable or rejects the request.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     match options.command {
         None => {

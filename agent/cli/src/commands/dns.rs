@@ -41,7 +41,7 @@ pub enum ZoneCommand {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or refuses.
+/// Fails if the agent is unreachable or rejects the request.
 pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
     let DnsCommand::Zone { command } = command;
     match command {

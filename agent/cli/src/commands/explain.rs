@@ -17,7 +17,7 @@ pub struct Options {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or there is no such service or task.
+/// Fails if the agent is unreachable, or if there is no such service or task.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let path = format!("/skep/explain/{}", escape(&options.reference));
     let findings: Vec<Explanation> = skep_client::get(&path).await?;

@@ -69,7 +69,7 @@ impl Options {
 }
 
 /// # Errors
-/// When the agent cannot be reached, refuses, or knows no such service or node.
+/// Fails if the agent is unreachable or rejects the request, or if there is no such service or node.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let mut lines = open(options).await?;
     let deadline = Instant::now() + SAMPLE_DURATION;
@@ -99,7 +99,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the flow stream: of all nodes on a manager, otherwise of this node only.
+/// Opens the flow stream. On a manager it covers all nodes, and on a worker only this node.
 async fn open(options: &Options) -> anyhow::Result<Lines> {
     let status: Status = skep_client::get("/skep/status").await?;
     if status

@@ -118,7 +118,7 @@ pub struct OnOptions {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or refuses.
+/// Fails if the agent is unreachable or rejects the request.
 pub async fn run(command: GatewayCommand) -> anyhow::Result<()> {
     match command {
         GatewayCommand::On(options) => on(&options).await,

@@ -38,7 +38,7 @@ pub enum Ipv6Command {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or refuses.
+/// Fails if the agent is unreachable or rejects the request.
 pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     match command {
         IngressCommand::Allow { networks, output } => {

@@ -18,7 +18,7 @@ struct Part<'a> {
 }
 
 /// # Errors
-/// When the list cannot be printed as JSON.
+/// Fails if the list cannot be serialized as JSON.
 pub fn run(format: Format) -> anyhow::Result<()> {
     let components: Vec<Part> = COMPONENTS.lines().filter_map(parse_component).collect();
     format.print(components.as_slice(), table)

@@ -18,7 +18,7 @@ const SHELLS: [(Shell, &str); 3] = [
 /// Writes the man pages and completions below `share`, which replaces `/usr/share`.
 ///
 /// # Errors
-/// When a file cannot be written.
+/// Fails if a file cannot be written.
 pub fn run(command: &Command, share: &Path) -> anyhow::Result<()> {
     let pages = share.join("man/man1");
     fs::create_dir_all(&pages).with_context(|| format!("make {}", pages.display()))?;

@@ -37,7 +37,7 @@ pub enum MetricsCommand {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or refuses.
+/// Fails if the agent is unreachable or rejects the request.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     match options.command {
         None => {}

@@ -120,7 +120,7 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
         let address: IpAddr = node.status.addr.parse().ok()?;
         Some((name(node), SocketAddr::new(address, port)))
     });
-    // Of two nodes, at least one is not the container's own.
+    // Pass two nodes, so that each container has at least one target on another node.
     let targets = entries
         .clone()
         .take(2)

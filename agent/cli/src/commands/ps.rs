@@ -20,7 +20,7 @@ pub struct Options {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or this node is no manager.
+/// Fails if the agent is unreachable, or if this node is not a manager.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let endpoint = if options.all {
         "/skep/containers?all=1"

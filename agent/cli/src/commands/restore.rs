@@ -31,7 +31,7 @@ pub struct Options {
 }
 
 /// # Errors
-/// When the file or the key is wrong, or the agent refuses. Nothing is restored then.
+/// Fails if the file or the key is invalid, or if the agent rejects the request. Nothing is restored in that case.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let name = options.file.display().to_string();
     let file = std::fs::read(&options.file).with_context(|| format!("read {name}"))?;
@@ -49,7 +49,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 }
 
 /// # Errors
-/// When no manager of this node's swarm answers at the address, or the manager refuses this node.
+/// Fails if no manager of this node's swarm responds at the address, or if the manager rejects this node.
 pub async fn reconnect(manager: String, addresses: AddressArgs) -> anyhow::Result<()> {
     let request = ReconnectRequest {
         manager,

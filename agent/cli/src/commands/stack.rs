@@ -18,7 +18,7 @@ pub enum StackCommand {
 }
 
 /// # Errors
-/// When the agent cannot be reached or refuses, or when there is no such stack.
+/// Fails if the agent is unreachable or rejects the request, or if there is no such stack.
 pub async fn run(command: StackCommand) -> anyhow::Result<()> {
     let StackCommand::Export { stack } = command;
     let (services, networks): (Vec<Value>, Vec<Value>) = (get("/services").await?, get("/networks").await?);

@@ -23,7 +23,7 @@ pub struct Options {
     output: Format,
 }
 
-/// By node id.
+/// The usage statistics of each node, by node id.
 type NodeStats = BTreeMap<String, NodeUsageStats>;
 
 #[derive(Serialize)]
@@ -43,7 +43,7 @@ struct Row {
 /// On a terminal, refreshes until interrupted.
 ///
 /// # Errors
-/// When the agent cannot be reached, or this node is no manager.
+/// Fails if the agent is unreachable, or if this node is not a manager.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let is_once = options.no_stream || options.output == Format::Json || !std::io::stdout().is_terminal();
     let mut before = skep_client::get("/skep/measures").await?;

@@ -31,7 +31,7 @@ pub struct Options {
 }
 
 /// # Errors
-/// When the agent cannot be reached.
+/// Fails if the agent is unreachable.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let status: Status = match skep_client::get("/skep/status").await {
         Ok(status) => status,

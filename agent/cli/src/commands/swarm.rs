@@ -49,7 +49,7 @@ pub enum EncryptionMode {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or refuses.
+/// Fails if the agent is unreachable or rejects the request.
 pub async fn run(command: SwarmCommand) -> anyhow::Result<()> {
     match command {
         SwarmCommand::Encrypt { which, allow_public } => encrypt(which, allow_public).await,

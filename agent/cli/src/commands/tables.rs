@@ -160,9 +160,7 @@ pub fn ingress_ipv6(response: &Ipv6Status) -> String {
     if !response.enabled {
         return rows.to_string();
     }
-    format!(
-        "{rows}\nTasks must listen on [::]. 'crate status' warns about services that listen only on IPv4."
-    )
+    format!("{rows}\nTasks must listen on [::]. 'skep status' warns about services that listen only on IPv4.")
 }
 
 /// Returns `none` for a missing or empty value.

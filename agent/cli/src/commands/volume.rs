@@ -131,7 +131,7 @@ pub enum VolumeCommand {
 }
 
 /// # Errors
-/// When the agent cannot be reached, or refuses.
+/// Fails if the agent is unreachable or rejects the request.
 pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
     match command {
         VolumeCommand::Ls(output) => {

@@ -1,5 +1,4 @@
-//! Limits the number and lifetime of connections to the dashboard. A connection without a valid token is
-//! closed after a few seconds. A connection without a valid token can never evict a connection that has one.
+//! Limits the number and lifetime of connections to the dashboard. A connection without a valid token is closed after a few seconds, and can never evict an authenticated connection.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -63,7 +62,7 @@ impl ConnectionLimiter {
 }
 
 impl ConnectionPermit {
-    /// Records that a request presented a token that is valid for this long.
+    /// Marks the connection as authenticated. `valid` is the token's remaining lifetime.
     pub fn mark_authenticated(&self, valid: Duration) {
         self.state.send_modify(|state| {
             if !state.is_authenticated {
@@ -75,7 +74,7 @@ impl ConnectionPermit {
         });
     }
 
-    /// Waits until `grace` after the connection has expired for lack of a valid token.
+    /// Waits until the connection has expired for lack of a valid token, plus `grace`.
     pub async fn expired(&self, grace: Duration) {
         let until = || self.state.borrow().expires_at + grace;
         while Instant::now() < until() {

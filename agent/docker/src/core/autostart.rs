@@ -5,7 +5,7 @@
 //! Docker tries only once to restart a container. If that attempt fails, Docker records nothing but the error
 //! text.
 
-/// The prefix of the driver's error, and of every other message, about a node without a data plane.
+/// The prefix of all messages, including the driver's error, that report that this node has no data plane.
 pub const NOT_UP: &str = "the network of this node is not up";
 /// The driver's error when the data plane exists but does not work yet.
 pub const NOT_APPLIED: &str = "the data plane did not take the endpoint";

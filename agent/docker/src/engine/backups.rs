@@ -12,7 +12,7 @@ use futures_util::TryStreamExt;
 use super::create::label;
 use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, engine_error, with_timeout};
 
-/// The number of bytes that are kept of a program's output.
+/// The max number of bytes to keep from the end of a program's output.
 const MAX_TAIL_BYTES: usize = 1000;
 
 /// The id of the service, if the container belongs to a task.
@@ -20,9 +20,7 @@ pub fn service_of(container: &ContainerInspectResponse) -> Option<&String> {
     container.config.as_ref()?.labels.as_ref()?.get(label::SERVICE_ID)
 }
 
-/// Describes an anonymous volume that a task's image declares inside the mount of one of these directories.
-/// The task's data is then in the anonymous volume, and is lost with the task. Mounts that the service
-/// requests do not count.
+/// Returns a warning if the task's image declares an anonymous volume inside the mount of one of `dirs`. Data written there goes to the anonymous volume, and is lost with the task. Mounts from the service's spec are ignored.
 pub fn hidden_volume(container: &ContainerInspectResponse, dirs: &[PathBuf]) -> Option<String> {
     service_of(container)?;
     let path = |text: &Option<String>| PathBuf::from(text.as_deref().unwrap_or_default());

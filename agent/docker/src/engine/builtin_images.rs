@@ -19,7 +19,7 @@ use crate::gateway_files::GatewayFiles;
 /// The image for `skep test`.
 pub const TEST_IMAGE: &str = "skep-own:test";
 const BUILTIN_IMAGES: [&str; 2] = [TEST_IMAGE, gateway::IMAGE];
-/// Where a container finds the agent's program.
+/// The path of the agent's binary inside the container.
 pub const PROGRAM: &str = "/skep";
 const LIBRARIES: [&str; 4] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
 /// An empty tar archive: only the end-of-archive marker.
@@ -70,7 +70,7 @@ pub fn is_builtin(image: &str) -> bool {
 /// gets its configuration socket.
 ///
 /// # Errors
-/// The binary's path is unknown, or the gateway's files cannot be created.
+/// Fails if the binary's path is unknown, or if the gateway's files cannot be created.
 pub fn add_mounts(params: &mut CreateParams, files: &GatewayFiles) -> anyhow::Result<()> {
     let libraries = LIBRARIES.iter().filter(|path| Path::new(path).exists());
     let libraries = libraries.map(|path| format!("{path}:{path}:ro"));
@@ -87,7 +87,7 @@ pub fn add_mounts(params: &mut CreateParams, files: &GatewayFiles) -> anyhow::Re
     Ok(())
 }
 
-/// Passes the agent's log filter on, unless the service sets its own.
+/// Passes the agent's log filter to the container, unless the service sets its own filter.
 fn inherit_log_filter(environment: &mut Vec<String>) {
     let is_set = |entry: &String| entry.split('=').next() == Some(logging::ENV_VAR);
     if !environment.iter().any(is_set) {

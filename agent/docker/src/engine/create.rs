@@ -116,8 +116,7 @@ fn health_config(config: &skep_model::HealthConfig) -> HealthConfig {
     }
 }
 
-/// `DOCKER_RESOURCE_GPU=UUID-1,UUID-2`, one for each kind (swarmkit api/genericresource/string.go
-/// `EnvFormat`).
+/// Returns one environment variable per resource kind, such as `DOCKER_RESOURCE_GPU=UUID-1,UUID-2` (swarmkit api/genericresource/string.go `EnvFormat`).
 fn resource_env(resources: &[GenericResource]) -> Vec<String> {
     let mut values: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for resource in resources {
@@ -137,7 +136,7 @@ fn host_ports(task: &TaskAssignment) -> impl Iterator<Item = &PortConfig> {
         .filter(|p| p.publish_mode() == PublishMode::Host)
 }
 
-/// `80/tcp`, as the Engine names a port.
+/// Formats a port for the Engine, such as `80/tcp`.
 fn container_port(port: &PortConfig) -> String {
     format!("{}/{}", port.target_port, port.protocol().as_str())
 }
@@ -183,7 +182,7 @@ pub fn template_values<'a>(
     }
 }
 
-/// Swarm's labels win over the user's.
+/// Returns the container's labels. Swarm's labels override the user's.
 fn labels(task: &TaskAssignment, context: &NodeContext, name: &str) -> HashMap<String, String> {
     let user = task
         .spec
@@ -203,7 +202,7 @@ fn labels(task: &TaskAssignment, context: &NodeContext, name: &str) -> HashMap<S
         .collect()
 }
 
-/// `spec` is the task's own with its templates expanded.
+/// `spec` is the task's container spec, with its templates expanded.
 fn host_config(
     task: &TaskAssignment,
     spec: &ContainerSpec,
@@ -213,7 +212,7 @@ fn host_config(
     // Reservations matter only to the scheduler.
     let limits = resources.limits.unwrap_or_default();
     let above_zero = |value: i64| (value > 0).then_some(value);
-    // The Engine counts memory and swap together; -1 is without limit.
+    // The Engine's limit is the sum of memory and swap; -1 means unlimited.
     let memory_swap = resources
         .swap
         .map(|swap| if swap < 0 { -1 } else { limits.memory + swap });
@@ -227,8 +226,7 @@ fn host_config(
         soft: Some(u.soft),
         hard: Some(u.hard),
     });
-    // Also set on overlays: names that the swarm does not know are forwarded to the Engine's embedded
-    // resolver.
+    // DNS settings also apply on overlays, because queries for non-swarm names are forwarded to the Engine's embedded resolver.
     let dns = spec.dns.clone().unwrap_or_default();
     Ok(HostConfig {
         nano_cpus: above_zero(limits.nano_cpus),
@@ -256,7 +254,7 @@ fn host_config(
     })
 }
 
-/// moby daemon/cluster/executor/container/container.go `applyPrivileges`.
+/// Converts the spec's privileges to security options (moby daemon/cluster/executor/container/container.go `applyPrivileges`).
 fn security_options(spec: &ContainerSpec) -> Vec<String> {
     let privileges = spec.privileges.clone().unwrap_or_default();
     let mut options = Vec::new();
@@ -294,7 +292,7 @@ fn security_options(spec: &ContainerSpec) -> Vec<String> {
     options
 }
 
-/// The API has `IP name alias...`, the Engine wants `name:ip`.
+/// Converts entries from the API's format, `IP name alias...`, to the Engine's format, `name:ip`.
 fn extra_hosts(hosts: &[String]) -> Vec<String> {
     let entry = |line: &String| -> Vec<String> {
         let mut words = line.split_whitespace();
@@ -304,8 +302,7 @@ fn extra_hosts(hosts: &[String]) -> Vec<String> {
     hosts.iter().flat_map(entry).collect()
 }
 
-/// Sets a fixed address and no aliases. The Engine's resolver must not answer for service names, because it
-/// knows no VIPs. Driver options are passed on, because the Engine handles some of them for any driver.
+/// Builds the endpoint settings. An overlay endpoint gets a fixed address and no aliases: the Engine must not resolve service names, because it does not know the VIPs. Driver options are passed through, because the Engine handles some of them for any driver.
 fn endpoint(
     task: &TaskAssignment,
     attachment: Option<&NetworkAttachment>,

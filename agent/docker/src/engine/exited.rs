@@ -1,4 +1,4 @@
-//! Asks the Docker Engine which containers have exited, and why it could not restart them.
+//! Queries the Docker Engine for exited containers, and for the reason why their restart failed.
 
 use bollard::models::{ContainerStateStatusEnum, RestartPolicyNameEnum};
 
@@ -9,16 +9,16 @@ impl Engine {
     /// Ids of the containers that have run before and do not run now.
     ///
     /// # Errors
-    /// When the Engine does not answer.
+    /// Fails if the Engine does not respond.
     pub async fn exited_ids(&self) -> Result<Vec<String>, EngineError> {
         let list = self.list(true, Some(("status", "exited"))).await?;
         Ok(list.into_iter().filter_map(|container| container.id).collect())
     }
 
-    /// `None` if the container runs or is gone.
+    /// Inspects an exited container. Returns `None` if the container is running or gone.
     ///
     /// # Errors
-    /// When the Engine does not answer.
+    /// Fails if the Engine does not respond.
     pub async fn exited(&self, id: &str) -> Result<Option<ExitedContainer>, EngineError> {
         use RestartPolicyNameEnum as Policy;
 

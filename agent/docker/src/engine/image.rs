@@ -33,7 +33,7 @@ impl Engine {
     /// progress message.
     ///
     /// # Errors
-    /// [`EngineError`]; what was pulled so far stays.
+    /// Returns an [`EngineError`] if the pull fails. Layers that were already pulled are kept.
     pub async fn pull(
         &self,
         image: &str,
@@ -62,7 +62,7 @@ impl Engine {
     }
 }
 
-/// A name without tag or digest would pull every tag.
+/// Appends `:latest` to a name without a tag or digest. The Engine would otherwise pull every tag.
 pub fn with_tag(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     if last.contains(':') || last.contains('@') {
@@ -72,8 +72,7 @@ pub fn with_tag(image: &str) -> String {
     }
 }
 
-/// Decodes the header, which is base64 of JSON; clients differ in the alphabet. An unreadable header counts
-/// as no credentials, so the registry reports what it requires.
+/// Decodes the header, which is base64-encoded JSON. Clients use either base64 alphabet. An invalid header is treated as no credentials, so that the registry reports what it requires.
 fn credentials(header: &str) -> Option<DockerCredentials> {
     let bytes = URL_SAFE
         .decode(header)

@@ -101,7 +101,7 @@ impl Engine {
     /// Maps the interface of each bridge network to the network's name.
     ///
     /// # Errors
-    /// When the Engine does not answer.
+    /// Fails if the Engine does not respond.
     pub async fn bridge_networks(&self) -> Result<HashMap<String, String>, EngineError> {
         let networks = self.networks(None).await?.into_iter();
         let bridges = networks.filter(|network| network.driver.as_deref() == Some(BRIDGE_DRIVER));
@@ -119,7 +119,7 @@ impl Engine {
     /// Creates the network `docker_gwbridge` with Swarm's options, unless it exists.
     ///
     /// # Errors
-    /// When the Engine refuses.
+    /// Fails if the Engine rejects the request.
     pub async fn ensure_gwbridge(&self) -> Result<(), EngineError> {
         let networks = self.networks(None).await?;
         if networks
@@ -150,7 +150,7 @@ impl Engine {
     /// Removes `docker_gwbridge` if Skep created it and no container uses it.
     ///
     /// # Errors
-    /// When the Engine refuses.
+    /// Fails if the Engine rejects the request.
     pub async fn remove_own_gwbridge(&self) -> Result<(), EngineError> {
         let networks = self.networks(Some(GWBRIDGE_LABEL)).await?;
         for id in networks.into_iter().filter_map(|network| network.id) {
@@ -162,7 +162,7 @@ impl Engine {
     /// Lists the local networks of all overlays.
     ///
     /// # Errors
-    /// When the Engine does not answer.
+    /// Fails if the Engine does not respond.
     pub async fn local_networks(&self) -> Result<Vec<LocalNetwork>, EngineError> {
         let networks = self.networks(Some(OVERLAY_ID_LABEL)).await?;
         Ok(networks.into_iter().filter_map(parse_local_network).collect())
@@ -201,7 +201,7 @@ impl Engine {
     /// leaves (moby daemon/network.go, clearAttachableNetworks).
     ///
     /// # Errors
-    /// When the Engine refuses.
+    /// Fails if the Engine rejects a request.
     pub async fn force_remove_network(&self, engine_id: &str, name: &str) -> Result<(), LocalNetworkError> {
         let docker = self.client("disconnect containers from", name)?;
         for container in self.containers_on_network(engine_id).await? {
@@ -223,12 +223,12 @@ impl Engine {
     /// Removes a network. Returns `false` if containers still use it.
     ///
     /// # Errors
-    /// When the Engine refuses for another reason.
+    /// Fails if the Engine rejects the request for another reason.
     pub async fn remove_network(&self, engine_id: &str, name: &str) -> Result<bool, EngineError> {
         let docker = self.client("remove network", name)?;
         let call = docker.remove_network(engine_id);
         match with_timeout("remove network", name, WRITE_TIMEOUT, call).await {
-            // "has active endpoints" (moby daemon/network.go, errdefs Forbidden).
+            // The Engine's error is "has active endpoints" (moby daemon/network.go, errdefs Forbidden).
             Err(error) if matches!(error.status(), Some(403 | 409)) => Ok(false),
             other => ignore_not_found(other).map(|()| true),
         }

@@ -1,5 +1,4 @@
-//! Runs at most one pull at a time for each image. Sets the timeout for a registry that does not answer, and
-//! how long that registry is then skipped. The timeout is shorter if the node already has the image.
+//! Runs at most one pull at a time for each image. Defines the timeout for an unresponsive registry, and how long pulls are skipped after a timeout. The timeout is shorter if the node already has the image.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -51,7 +50,7 @@ impl Pulls {
     /// dropped. With `present`, the node already has the image, and only checks for a newer one.
     ///
     /// # Errors
-    /// [`EngineError`] of the pull; what was pulled so far stays.
+    /// Returns the pull's [`EngineError`]. Layers that were already pulled are kept.
     pub async fn pull(
         &self,
         engine: &Engine,

@@ -9,7 +9,7 @@ use bollard::models::{
 use super::create::label;
 use crate::core::container::{Container, Health, Phase};
 
-/// `None` for a container that belongs to no task.
+/// Returns `None` if the container does not belong to a task.
 pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
     let config = response.config?;
     let test = config

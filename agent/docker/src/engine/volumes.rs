@@ -31,7 +31,7 @@ impl Engine {
         Ok(listed.volumes.unwrap_or_default())
     }
 
-    /// `None`: there is no such volume.
+    /// Returns `None` if the volume does not exist.
     pub async fn volume(&self, name: &str) -> Result<Option<Volume>, EngineError> {
         let docker = self.client("inspect volume", name)?;
         match with_timeout("inspect volume", name, READ_TIMEOUT, docker.inspect_volume(name)).await {
@@ -40,8 +40,7 @@ impl Engine {
         }
     }
 
-    /// Sets [`label::DATA_ELSEWHERE`] if each of the task's `mounts` that looks local is a volume with
-    /// another driver or with options.
+    /// Sets [`label::DATA_ELSEWHERE`] if all `mounts` that appear local in the spec are really volumes with another driver or with driver options.
     pub async fn mark_data_elsewhere(
         &self,
         mounts: &[Mount],

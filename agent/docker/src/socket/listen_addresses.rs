@@ -48,7 +48,7 @@ pub const TCP_BYPASS_REMEDY: &str =
     "Have them use DOCKER_HOST=ssh://USER@HOST with the name of this host, which leads to Skep";
 
 impl Hosts {
-    /// `command`: dockerd with its options. `settings`: the text of `daemon.json`.
+    /// `command` is dockerd's command line. `settings` is the content of `daemon.json`.
     pub fn read(command: &str, settings: &str) -> Hosts {
         let by_options = parse_host_options(command);
         if !by_options.is_empty() {
@@ -151,7 +151,7 @@ fn with_socket_activation(text: &str) -> anyhow::Result<Option<(String, String)>
     Ok(Some((render(&settings), format!("{UNDO_PREFIX}{before}"))))
 }
 
-/// Undoes [`with_socket_activation`]; `None` if nothing is left in the file.
+/// Undoes [`with_socket_activation`]. Returns `None` if no setting is left in the file.
 fn without_socket_activation(text: &str, before: &str) -> anyhow::Result<Option<String>> {
     let mut settings: Map<String, Value> = parse(text)?;
     if before == NO_PREVIOUS_HOST {
@@ -170,7 +170,7 @@ fn without_socket_activation(text: &str, before: &str) -> anyhow::Result<Option<
 /// lets [`restore`] undo them. Returns `None` if no change is needed.
 ///
 /// # Errors
-/// When the file cannot be read, or is not a JSON object.
+/// Fails if the file cannot be read, or is not a JSON object.
 pub fn plan_socket_activation(path: &Path) -> anyhow::Result<Option<(String, String)>> {
     with_socket_activation(&read(path)?).with_context(|| path.display().to_string())
 }
@@ -180,10 +180,10 @@ pub fn undo_comment(drop_in: &str) -> Option<&str> {
     drop_in.lines().find(|line| line.starts_with(UNDO_PREFIX))
 }
 
-/// Restores `hosts`, so that from its next start dockerd opens its socket itself if it did so before.
+/// Restores the previous `hosts` setting. The change takes effect when dockerd next starts.
 ///
 /// # Errors
-/// When the file cannot be read or written.
+/// Fails if the file cannot be read or written.
 pub fn restore(path: &Path, drop_in: &str) -> anyhow::Result<()> {
     let Some(before) = undo_comment(drop_in).and_then(|line| line.strip_prefix(UNDO_PREFIX)) else {
         return Ok(());

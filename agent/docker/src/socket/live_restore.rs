@@ -15,7 +15,7 @@ const LIVE_RESTORE_KEY: &str = "live-restore";
 /// Adds the option to the contents of `daemon.json`. Returns `None` if it is already on.
 ///
 /// # Errors
-/// When the text is not a JSON object, or switches the option off.
+/// Fails if the text is not a JSON object, or sets the option to `false`.
 fn with_option(text: &str) -> anyhow::Result<Option<String>> {
     let mut settings = parse(text)?;
     match settings.get(LIVE_RESTORE_KEY) {
@@ -57,7 +57,7 @@ pub(super) fn is_configured(path: &Path) -> anyhow::Result<bool> {
     Ok(settings.contains_key(LIVE_RESTORE_KEY))
 }
 
-/// Fails where [`enable`] would refuse. Changes nothing.
+/// Returns the error that [`enable`] would return for the file's contents, without changing the file.
 pub(super) fn check(path: &Path) -> anyhow::Result<()> {
     with_option(&read(path)?)
         .map(drop)
@@ -67,7 +67,7 @@ pub(super) fn check(path: &Path) -> anyhow::Result<()> {
 /// Enables the option, and returns whether the file was changed. Docker reads the file when it is reloaded.
 ///
 /// # Errors
-/// When the file cannot be read or written, or switches the option off.
+/// Fails if the file cannot be read or written, or sets the option to `false`.
 pub fn enable(path: &Path) -> anyhow::Result<bool> {
     let changed = with_option(&read(path)?).with_context(|| path.display().to_string())?;
     let Some(text) = changed else { return Ok(false) };
@@ -78,7 +78,7 @@ pub fn enable(path: &Path) -> anyhow::Result<bool> {
 /// Sets the option to `false`. Removing it is not enough, because a reload ignores missing options.
 ///
 /// # Errors
-/// When the file cannot be read or written.
+/// Fails if the file cannot be read or written.
 pub fn disable(path: &Path) -> anyhow::Result<()> {
     replace(path, &render_disabled(path)?)
 }
@@ -86,7 +86,7 @@ pub fn disable(path: &Path) -> anyhow::Result<()> {
 /// Returns the file's contents with the option set to `false`.
 ///
 /// # Errors
-/// When the file cannot be read, or is not a JSON object.
+/// Fails if the file cannot be read, or is not a JSON object.
 pub fn render_disabled(path: &Path) -> anyhow::Result<String> {
     let mut settings = parse(&read(path)?).with_context(|| path.display().to_string())?;
     settings.insert(LIVE_RESTORE_KEY.to_string(), Value::Bool(false));
@@ -96,7 +96,7 @@ pub fn render_disabled(path: &Path) -> anyhow::Result<String> {
 /// Removes the option, and the file if nothing else is in it.
 ///
 /// # Errors
-/// When the file cannot be read or written.
+/// Fails if the file cannot be read or written.
 pub fn remove_option(path: &Path) -> anyhow::Result<()> {
     match without_option(&read(path)?).with_context(|| path.display().to_string())? {
         Some(text) => replace(path, &text),

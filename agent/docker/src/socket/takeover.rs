@@ -30,13 +30,13 @@ const RELEASED_DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.release
 const LIVE_RESTORE_MARKER: &str = "# live-restore was off before.";
 const RELAY_UNIT: &str = "skep-docker.socket";
 const DOCKER_UNITS: [&str; 2] = ["docker.service", "docker.socket"];
-/// Docker reads its settings within milliseconds of a reload.
+/// The max number of polls after a reload. Docker normally reads its settings within milliseconds.
 const MAX_RELOAD_POLLS: u32 = 50;
 
 /// Lets plain `docker` commands reach Skep.
 ///
 /// # Errors
-/// When this cannot be done on this host. Then everything is as before.
+/// Fails if the socket cannot be moved on this host. The changes are then rolled back.
 pub async fn take() -> anyhow::Result<()> {
     if is_taken() && is_active(RELAY_UNIT).await? && is_active("docker.socket").await? {
         say!("plain docker commands reach Skep already");
@@ -52,7 +52,7 @@ pub async fn take() -> anyhow::Result<()> {
     remove_swarm_leftovers(&command_line).await?;
     let was_off = switch_live_restore_on(&engine, &command_line).await? || has_live_restore_marker(DROP_IN);
     say!("moving the Docker Engine's socket to {ENGINE_SOCKET}; Docker restarts, and all containers go on");
-    // If an earlier try was interrupted, it has stopped Docker.
+    // An interrupted earlier attempt may have left Docker stopped.
     let was_running = is_taken() || is_running_or_starting("docker.service").await?;
     if let Err(error) = move_engine_socket(was_off, was_running, listening.opens_own_socket).await {
         return match restore_engine_socket(was_running).await {
@@ -73,7 +73,7 @@ pub async fn take() -> anyhow::Result<()> {
 /// Gives the Docker Engine its socket back.
 ///
 /// # Errors
-/// When a step fails. It can be repeated.
+/// Fails if a step fails. The call can then be repeated.
 pub async fn release() -> anyhow::Result<()> {
     if !is_taken() && !Path::new(RELEASED_DROP_IN).exists() {
         say!("plain docker commands reach the Docker Engine already");
@@ -92,19 +92,17 @@ pub async fn release() -> anyhow::Result<()> {
 /// Checks the preconditions of [`take`]. Changes nothing.
 ///
 /// # Errors
-/// When [`take`] would refuse for another reason than Swarm mode.
+/// Fails if [`take`] would refuse for any reason other than Swarm mode.
 pub async fn check() -> anyhow::Result<()> {
     check_host()?;
     live_restore::check(Path::new(DAEMON_JSON))?;
     check_listen_config().await.map(drop)
 }
 
-/// Takes live-restore out of Docker's settings, because Docker does not start in Swarm mode with it.
-/// [`release`] leaves the option there if [`take`] was interrupted before it had noted that the option was
-/// off.
+/// Removes live-restore from Docker's settings, because Docker does not start in Swarm mode with that option. [`release`] leaves the option set if [`take`] was interrupted before it recorded that the option had been off.
 ///
 /// # Errors
-/// When the settings cannot be changed, or Docker does not read them.
+/// Fails if the settings cannot be changed, or if Docker does not reload them.
 pub async fn remove_live_restore() -> anyhow::Result<()> {
     if !live_restore::is_configured(Path::new(DAEMON_JSON))? {
         return Ok(());
@@ -149,8 +147,7 @@ fn has_unit(unit: &str) -> bool {
     dirs.iter().any(|dir| Path::new(dir).join(unit).exists())
 }
 
-/// Fails if the Engine is in Swarm mode. Checks the state file if the Engine is stopped: with live-restore
-/// on, it would not start in Swarm mode.
+/// Fails if the Engine is in Swarm mode. If the Engine is stopped, its state file is checked instead, because an Engine in Swarm mode would not start with live-restore on.
 async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     let is_in_swarm_mode = match engine.info().await {
         Ok(info) => info.swarm_active,
@@ -185,10 +182,10 @@ pub fn data_root() -> PathBuf {
     PathBuf::from(settings["data-root"].as_str().unwrap_or("/var/lib/docker"))
 }
 
-/// Where dockerd listens from its next start on.
+/// Returns where dockerd will listen after its next start.
 ///
 /// # Errors
-/// When there is no systemctl, or Docker's settings cannot be read.
+/// Fails if systemctl is missing, or if Docker's settings cannot be read.
 pub async fn listen_config() -> anyhow::Result<ListenConfig> {
     if !has_unit("docker.socket") {
         let text = "Docker does not come from a package that Skep can work with: there is no systemd unit docker.socket";
@@ -232,8 +229,7 @@ async fn file_with_options() -> anyhow::Result<Option<String>> {
     Ok(files.find(has_options).map(String::from))
 }
 
-/// dockerd's command line. Prefers that of the running process, because the unit may take options from
-/// variables.
+/// Returns dockerd's command line. Prefers the running process over the unit file, because the unit may take options from variables.
 async fn dockerd_command() -> anyhow::Result<String> {
     let pid = property("docker.service", "MainPID").await?;
     match fs::read(format!("/proc/{pid}/cmdline")) {
@@ -242,10 +238,9 @@ async fn dockerd_command() -> anyhow::Result<String> {
     }
 }
 
-/// Enables live-restore, and returns whether it was off in Docker's settings. Docker restarts with these
-/// settings, and without the option it stops all containers that it finds.
+/// Enables live-restore, and returns whether it was off in Docker's settings. Without the option, Docker would stop all containers when it restarts.
 async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::Result<bool> {
-    // Docker does not start if an option is in both places.
+    // Docker does not start if an option is set both on the command line and in daemon.json.
     let has_flag = command_line.contains("--live-restore");
     let was_off = !has_flag && live_restore::enable(Path::new(DAEMON_JSON))?;
     if was_off {
@@ -267,7 +262,7 @@ async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::
 /// Makes Docker reload its settings, and waits until live-restore equals `is_on`.
 ///
 /// # Errors
-/// When Docker does not change it.
+/// Fails if the option does not change.
 pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
     if engine.info().await?.live_restore == is_on {
         return Ok(());
@@ -288,8 +283,7 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
     bail!("Docker was reloaded, but did not change live-restore")
 }
 
-/// Moves the Engine's socket and starts the relay. `was_off`: live-restore was off. `opens_own`: dockerd does
-/// not take its socket from systemd yet.
+/// Moves the Engine's socket and starts the relay. `was_off` is true if live-restore was off before. `opens_own` is true if dockerd does not use systemd's socket activation yet.
 async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
     let remark = if was_off { LIVE_RESTORE_MARKER } else { "" };
     let before = fs::read_to_string(DROP_IN).unwrap_or_default();
@@ -371,14 +365,14 @@ async fn switch_live_restore_off() -> anyhow::Result<()> {
 /// at its start, and Docker needs the agent's network driver at its own start. Continues after an error,
 /// because Docker must not stay down.
 async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()> {
-    // Units that need Docker would be stopped with it, and not started again.
+    // By default, systemd would also stop the units that require Docker, and would not start them again.
     let stop = [&["stop", "--job-mode=ignore-requirements"], &DOCKER_UNITS[..]].concat();
     let mut steps = vec![vec!["daemon-reload"], stop];
     if is_running_or_starting("skep.service").await? {
         steps.push(vec!["restart", "skep.service"]);
     }
     steps.push(relay.to_vec());
-    // A few restarts within a minute count as a failure.
+    // Reset systemd's rate limit, which treats a few restarts within a minute as a failure.
     steps.push([&["reset-failed"], &DOCKER_UNITS[..]].concat());
     steps.push(vec!["start", "docker.socket"]);
     if was_running {

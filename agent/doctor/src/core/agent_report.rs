@@ -8,7 +8,7 @@ use skep_model::api::finding::Finding;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct AgentReport {
     pub findings: Vec<Finding>,
-    /// `None`: the node is in no swarm.
+    /// `None` if the node is not in a swarm.
     pub member: Option<MemberInfo>,
 }
 
@@ -22,6 +22,6 @@ pub struct MemberInfo {
     pub data_path_port: u16,
     /// UDP ports of WireGuard that are in use.
     pub tunnel_ports: Vec<u16>,
-    /// There are published ports, and each has an allow list (`skep.ingress.allow`).
+    /// Whether ports are published and each has an allow list (`skep.ingress.allow`).
     pub is_limited: bool,
 }

@@ -36,8 +36,7 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
     Finding::error("docker", text, remedy)
 }
 
-/// Checks that docker commands reach Skep. `is_pre_install`: Skep is not installed yet, or the host is in no
-/// swarm yet.
+/// Checks that docker commands reach Skep. `is_pre_install` is true if Skep is not installed yet, or if the host is not in a swarm yet.
 pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Finding> {
     let obstacle = listening.blocker.as_ref().filter(|_| is_pre_install);
     let obstacle = obstacle.map(|(text, remedy)| Finding::error("docker-socket", text, remedy));
@@ -51,7 +50,7 @@ pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Findi
     obstacle.into_iter().chain(around).collect()
 }
 
-/// Checks the Engine's version and settings. `is_pre_install`: Skep is not installed yet.
+/// Checks the Engine's version and settings. `is_pre_install` is true if Skep is not installed yet.
 pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
     let mut found = Vec::new();
     let version = &info.description.engine_version;

@@ -16,7 +16,7 @@ use super::{iptables, nft};
 /// Docker's chain for the user's own rules.
 const DOCKER_USER: &str = "DOCKER-USER";
 const FIREWALLD: &str = "inet firewalld";
-/// The command equivalent to what the agent does automatically.
+/// The manual equivalent of what the agent does automatically: trust Skep's interfaces in firewalld.
 const TRUST_INTERFACES_COMMAND: &str =
     "firewall-cmd --permanent --zone=trusted --add-interface=skep+ && firewall-cmd --reload";
 

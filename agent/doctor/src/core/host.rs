@@ -10,7 +10,7 @@ use std::time::Duration;
 use skep_host::core::disk_space::DiskSpace;
 use skep_model::api::finding::Finding;
 
-/// With less free space than this, the next image may not fit.
+/// The min free disk space. With less, the next image may not fit.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 const MIN_FREE_INODES: u64 = 10_000;
 /// Threshold for a slow synced write. Each change to the swarm waits for a few such writes.
@@ -23,7 +23,7 @@ const CERT_EXPIRY_DIVISOR: i64 = 10;
 
 #[derive(Debug, Default)]
 pub struct Facts {
-    /// Descriptions of the kernel features that the data plane needs and lacks.
+    /// Describes each kernel feature that the data plane needs but this kernel lacks.
     pub kernel: Vec<String>,
     /// Why no VXLAN device can be created.
     pub vxlan: Option<String>,
@@ -183,8 +183,7 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// The host and all its containers share the table, and each container has an entry for each address that it
-/// talks to.
+/// Warns if a neighbour table is nearly full. The host and all its containers share the table, and each container needs an entry for each address that it talks to.
 fn check_neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> {
     let text = format!(
         "the kernel knows {used} {family} neighbours and has room for {limit}: when the table is full, containers and clients on the \

@@ -5,7 +5,7 @@ use skep_host::core::iptables::split_words;
 
 use super::rule_eval::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
 
-/// `None`: the text has no such table.
+/// Returns `None` if the text has no `filter` table.
 pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
     let mut lines = saved.lines().skip_while(|line| *line != "*filter");
     lines.next()?;

@@ -8,7 +8,7 @@ const MAX_LISTED_NODES: usize = 20;
 
 /// The tool that manages the firewall.
 pub enum Frontend<'a> {
-    /// With the zone of the interface towards the other nodes.
+    /// firewalld, with the zone of the interface that faces the other nodes.
     Firewalld(&'a str),
     Ufw,
     Iptables,

@@ -1,5 +1,4 @@
-//! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The
-//! worst findings come first, and a cause is listed before the faults that it causes.
+//! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The worst findings come first, and a root cause is listed before its effects.
 
 use skep_model::api::finding::{Finding, Severity};
 

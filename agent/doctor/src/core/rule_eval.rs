@@ -1,6 +1,4 @@
-//! Decides whether a firewall's rules let a packet pass. In case of doubt the packet passes, so that users do
-//! not search for a fault that does not exist. If a rule has an unknown condition, both outcomes are tried,
-//! and the more permissive one counts.
+//! Decides whether a firewall's rules let a packet pass. In case of doubt the packet passes, to avoid false alarms. If a rule has an unknown condition, both outcomes are evaluated, and the more permissive one is used.
 
 use std::collections::BTreeMap;
 

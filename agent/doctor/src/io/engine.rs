@@ -1,4 +1,4 @@
-//! Asks systemd and the journal why the Docker Engine does not answer, and where dockerd listens.
+//! Queries systemd and the journal for why the Docker Engine does not respond, and for where dockerd listens.
 
 use std::path::Path;
 
@@ -48,8 +48,7 @@ pub async fn unit_status(socket: &Path) -> anyhow::Result<UnitStatus> {
     Ok(status)
 }
 
-/// Returns where dockerd listens. Returns the default without systemd, because Docker's socket is never moved
-/// there.
+/// Returns where dockerd listens. On a host without systemd, returns the default, because Skep never moves Docker's socket on such a host.
 ///
 /// # Errors
 /// systemd cannot be queried, or Docker's settings cannot be read.

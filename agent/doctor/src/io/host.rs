@@ -51,7 +51,7 @@ const SYNC_SAMPLES: usize = 5;
 /// the agent's report, if it runs.
 ///
 /// # Errors
-/// Something that every Linux host has cannot be read.
+/// Fails if a standard source of information, such as `/proc`, cannot be read.
 pub async fn gather(
     state_dir: &Path,
     data_root: Option<&Path>,

@@ -14,7 +14,7 @@ pub struct Interface {
     pub addresses: Vec<IpAddr>,
 }
 
-/// Why no address was chosen; the texts are Docker's.
+/// The reason why no address could be chosen. The messages are the same as Docker's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     #[error("must specify a valid IP address or interface name")]
@@ -85,7 +85,7 @@ pub fn data_path(text: &str, interfaces: &[Interface]) -> Result<IpAddr, Address
         .ok_or(AddressError::DataPath)
 }
 
-/// `text` is an address, an interface's name, or either with a port.
+/// Parses an address or an interface name, optionally with a port. `port` is the default port.
 pub fn parse(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpAddr, u16), AddressError> {
     let (host, port) = split_host_port(text, port)?;
     if let Ok(address) = host.parse() {

@@ -19,7 +19,7 @@ pub fn blocks_for_root(free: u64, available: u64) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
     pub is_read_only: bool,
-    /// `None`: the file system has no limit.
+    /// The free bytes, or `None` if the file system has no limit.
     pub bytes: Option<u64>,
     pub files: Option<u64>,
 }

@@ -9,7 +9,7 @@ use skep_model::restore::AddressOptions;
 use super::address::{self, AddressError, Interface};
 use super::nat::{Nat, local_address};
 
-/// What the docker command sends without `--listen-addr`.
+/// The value that the docker CLI sends if `--listen-addr` is not given.
 const DEFAULT_LISTEN_ADDR: &str = "0.0.0.0:2377";
 
 /// The addresses of one node.
@@ -43,8 +43,7 @@ pub fn is_local_address(address: IpAddr, interfaces: &[Interface]) -> bool {
 }
 
 impl OwnAddresses {
-    /// Whether the advertised address belongs to another host. An address that a router translates was never
-    /// on a NIC (`was_on_nic`), and is kept as long as the local data path address is on this host.
+    /// Whether the advertised address belongs to another host. An address behind NAT was never on a NIC (`was_on_nic` is false). Such an address remains valid as long as this host has the local data path address.
     fn is_lost(&self, was_on_nic: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
         !is_local_address(self.advertise.ip(), interfaces)
             && (was_on_nic || !is_local_address(local_address(nat, self.data_path), interfaces))
@@ -54,8 +53,7 @@ impl OwnAddresses {
     /// address of this host.
     ///
     /// # Errors
-    /// An option is invalid or missing. Traffic of a separate data path never moves to another NIC
-    /// automatically.
+    /// Fails if an option is invalid or missing. A separate data path is never moved to another NIC automatically.
     pub fn resolve(
         &self,
         options: &AddressOptions,
@@ -106,7 +104,7 @@ impl OwnAddresses {
             "" => self.data_path,
             text => address::data_path(text, interfaces)?,
         };
-        // Only the user can tell a translated address from a lost one.
+        // Only the user knows whether a non-local address is behind NAT or belonged to a lost host.
         let is_named =
             !options.data_path.is_empty() || (!options.advertise.is_empty() && data_path == advertise.ip());
         if !is_named && !is_local(local_address(nat, data_path)) {

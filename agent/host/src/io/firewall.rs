@@ -58,7 +58,7 @@ fn rules(saved: &str) -> Vec<&str> {
 /// Returns the nftables ruleset as JSON, or null if `nft` is not installed.
 ///
 /// # Errors
-/// When it fails.
+/// Fails if `nft` fails, or prints invalid JSON.
 pub async fn ruleset() -> anyhow::Result<Value> {
     match run("nft", &["--json", "list", "ruleset"]).await? {
         Some(text) => serde_json::from_str(&text).context("read what nft prints"),
@@ -69,7 +69,7 @@ pub async fn ruleset() -> anyhow::Result<Value> {
 /// Returns a command's output, or `None` if the command is not installed.
 ///
 /// # Errors
-/// When the command fails, or takes too long.
+/// Fails if the command fails or times out.
 pub async fn run(program: &str, arguments: &[&str]) -> anyhow::Result<Option<String>> {
     let output = Command::new(program).args(arguments).kill_on_drop(true).output();
     let output = match timeout(COMMAND_TIMEOUT, output).await {

@@ -10,7 +10,7 @@ use rustls::crypto::ring::default_provider;
 
 use crate::error_format::chain;
 
-/// ACME servers ask clients to name themselves (RFC 8555, 6.1).
+/// ACME requires clients to send a `User-Agent` header (RFC 8555, 6.1).
 const USER_AGENT_VALUE: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
 
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +30,7 @@ impl From<reqwest::Error> for HttpError {
     }
 }
 
-/// Leaves out reqwest's own message, such as "error sending request", which only repeats the context.
+/// Formats the error's causes. Omits reqwest's own message, such as "error sending request", which only repeats the context.
 fn causes(error: &reqwest::Error) -> String {
     chain(std::error::Error::source(error).unwrap_or(error))
 }
@@ -39,7 +39,7 @@ fn causes(error: &reqwest::Error) -> String {
 /// `roots` is in PEM, and replaces the host's root certificates.
 ///
 /// # Errors
-/// If `roots` has no valid certificate.
+/// Fails if `roots` has no valid certificate.
 pub fn client(roots: Option<&[u8]>) -> Result<ClientBuilder, HttpError> {
     // reqwest panics without a default provider. This call fails only if one is installed already.
     default_provider().install_default().ok();
@@ -56,7 +56,7 @@ pub fn client(roots: Option<&[u8]>) -> Result<ClientBuilder, HttpError> {
 /// Sends a request, and waits at most `timeout` for the head of the response.
 ///
 /// # Errors
-/// If the server cannot be reached, or does not respond in time.
+/// Fails if the server is unreachable, or does not respond in time.
 pub async fn send(request: RequestBuilder, timeout: Duration) -> Result<Response, HttpError> {
     let response = tokio::time::timeout(timeout, request.send()).await;
     Ok(response.map_err(|_| HttpError::Timeout(timeout))??)
@@ -67,7 +67,7 @@ pub fn retry_at(headers: &HeaderMap, now: i64) -> Option<i64> {
     parse_retry_after(headers.get(RETRY_AFTER)?.to_str().ok()?, now)
 }
 
-/// Unix seconds of a `Retry-After` (RFC 9110, 10.2.3): a number of seconds, or a date.
+/// Parses a `Retry-After` value (RFC 9110, 10.2.3), which is a number of seconds or a date. Returns Unix seconds.
 fn parse_retry_after(text: &str, now: i64) -> Option<i64> {
     match text.trim().parse::<u32>() {
         Ok(seconds) => Some(now + i64::from(seconds)),

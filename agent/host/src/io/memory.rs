@@ -1,9 +1,7 @@
 //! Regularly returns the agent's unused memory to the kernel. Also forbids core dumps, which would contain
 //! keys and secrets.
 //!
-//! Reading the kernel's type information for eBPF takes 20 MB at each network start, and a large swarm's
-//! lists can take as much. By default, the allocator returns freed memory only during later allocations, and
-//! an idle agent makes few.
+//! Reading the kernel's type information for eBPF takes 20 MB whenever the network starts, and the lists of a large swarm can take as much. By default, the allocator releases freed memory only during later allocations, and an idle agent rarely allocates.
 
 use std::time::Duration;
 
@@ -11,8 +9,7 @@ use nix::sys::prctl::set_dumpable;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Makes the allocator return each empty page at once. Without this, an agent keeps 25 MB more for a minute
-/// after it has moved a volume.
+/// Makes the allocator release each empty page immediately. Otherwise an agent holds an extra 25 MB for a minute after a volume move.
 pub fn purge_eagerly() {
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
 }

@@ -50,8 +50,7 @@ pub fn interfaces() -> Result<Vec<Interface>, SystemError> {
         .collect())
 }
 
-/// The address this host uses towards `remote`. Sends nothing: connecting a UDP socket only asks the routing
-/// table.
+/// Returns the source address that this host uses to reach `remote`. Sends nothing, because connecting a UDP socket only does a route lookup.
 ///
 /// # Errors
 /// [`SystemError::Route`].
@@ -126,7 +125,7 @@ pub fn has_command(name: &str) -> bool {
 /// The host's name.
 ///
 /// # Errors
-/// When procfs is not there.
+/// Fails if procfs is not mounted.
 pub fn hostname() -> std::io::Result<String> {
     Ok(std::fs::read_to_string("/proc/sys/kernel/hostname")?
         .trim()

@@ -17,7 +17,7 @@ pub async fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
 }
 
 /// # Errors
-/// When there is no systemctl.
+/// Fails if systemctl cannot be run.
 pub async fn is_active(unit: &str) -> anyhow::Result<bool> {
     Ok(call(&["is-active", "--quiet", unit]).await?.status.success())
 }
@@ -25,7 +25,7 @@ pub async fn is_active(unit: &str) -> anyhow::Result<bool> {
 /// Whether the host shuts down or reboots.
 ///
 /// # Errors
-/// When there is no systemctl.
+/// Fails if systemctl cannot be run.
 pub async fn is_stopping() -> anyhow::Result<bool> {
     let output = call(&["is-system-running"]).await?;
     Ok(String::from_utf8_lossy(&output.stdout).trim() == "stopping")
@@ -34,7 +34,7 @@ pub async fn is_stopping() -> anyhow::Result<bool> {
 /// A property of a unit, such as `ActiveState`; empty if there is no such unit.
 ///
 /// # Errors
-/// When there is no systemctl.
+/// Fails if systemctl cannot be run.
 pub async fn property(unit: &str, name: &str) -> anyhow::Result<String> {
     let output = call(&["show", "--property", name, "--value", unit]).await?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_string())

@@ -67,8 +67,7 @@ impl Keys {
         }
     }
 
-    /// Decrypts a `MaybeEncryptedRecord`. Returns `None` if the record is damaged, or if none of the keys
-    /// fits.
+    /// Decrypts a `MaybeEncryptedRecord`. Returns `None` if the record is corrupt, or if no key decrypts it.
     pub fn decrypt(&self, record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let mut record = Message::parse(record)?;
         let algorithm = record.uint64(1);

@@ -9,7 +9,7 @@ use skep_model::{Labels, Nanos};
 /// A problem that a reader found in a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FieldIssue {
-    /// The path of a field that is set, and that the reader does not know.
+    /// The path of a field that is set but unknown to the reader.
     Unknown(String),
     /// The path of a field that is invalid, or has a value that the reader does not know.
     Unreadable(String),

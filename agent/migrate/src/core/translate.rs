@@ -136,8 +136,7 @@ impl Builder<'_> {
             .map_err(|reason| TranslateError::Refused { what, reason })
     }
 
-    /// Creates the swarm and its nodes. All nodes are ready and active at first, so that they can be given
-    /// the history of their tasks.
+    /// Creates the swarm and its nodes. All nodes start as ready and active, so that their task history can be imported.
     fn create_swarm(&mut self) -> Result<(), TranslateError> {
         let old = self.old;
         let own_id = &self.options.node_id;
@@ -158,7 +157,7 @@ impl Builder<'_> {
             ..Node::default()
         };
         let own = old.nodes.iter().find(|node| node.id == *own_id);
-        // The old ingress network replaces this one.
+        // A placeholder ingress network. It is removed right away, and the old swarm's ingress network replaces it.
         let id = "ingress".to_string();
         let init = InitCluster {
             cluster,

@@ -83,7 +83,7 @@ impl Comparison<'_> {
             && !self.desired.objects.services.contains_key(&service.name)
     }
 
-    /// Returns a Docker service that uses `part` and that no step changes.
+    /// Returns a Docker service that uses the given dependency and that no step changes.
     fn unchanged_user(&self, part: &Dependency) -> Option<&str> {
         let is_unchanged = |spec: &&ServiceSpec| {
             !self.is_removed(spec) && !self.desired.objects.services.contains_key(&spec.name)

@@ -31,8 +31,7 @@ use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{TranslateOptions, Translation, translate};
 use crate::io::swarm_dir;
 
-/// Holds Docker's data root from when `skep migrate` last stopped Docker. It need not survive a reboot, after
-/// which Docker runs again.
+/// Stores Docker's data root while `skep migrate` has Docker stopped. The file need not survive a reboot, because Docker then runs again.
 const DATA_ROOT_FILE: &str = "/run/skep-migrate.data-root";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -82,8 +81,7 @@ pub async fn docker_swarm_dir() -> PathBuf {
     root.join("swarm")
 }
 
-/// Call this before Docker is stopped. A stopped Engine cannot be asked for its data root, and its settings
-/// lack one that is set by `dockerd --data-root`.
+/// Saves Docker's data root. Call this before stopping Docker: a stopped Engine cannot be queried, and daemon.json does not have a path that was set with `dockerd --data-root`.
 pub async fn remember_data_root() -> anyhow::Result<()> {
     let root = Engine::new(engine_socket(None)).info().await?.data_root;
     disk::replace_unsynced(Path::new(DATA_ROOT_FILE), root.as_os_str().as_encoded_bytes())
@@ -95,8 +93,7 @@ pub fn is_in_docker_swarm(swarm_dir: &Path) -> bool {
     swarm_dir.join("docker-state.json").exists()
 }
 
-/// Who may connect to published ports, and which host has which volumes. A multi-host migration persists
-/// this, because a host can lose its firewall rules in a restart.
+/// The allow rules, firewalls and volumes of all hosts. A multi-host migration persists them, because a host can lose its firewall rules in a restart.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct TranslationInputs {
     pub allow: Vec<AllowRule>,
@@ -129,7 +126,7 @@ pub async fn host_rules() -> anyhow::Result<HostRules> {
     })
 }
 
-/// Empty if dockerd does not run. The values are left out, because they may hold passwords.
+/// Returns the names of dockerd's command-line options, or nothing if dockerd is not running. Values are omitted, because they may contain passwords.
 fn dockerd_flags() -> std::io::Result<Vec<String>> {
     let read = |path: &str| skep_common::default_if_not_found(std::fs::read_to_string(path));
     let Ok(pid) = read("/var/run/docker.pid")?.trim().parse::<u32>() else {
@@ -152,7 +149,7 @@ pub struct SwarmReader {
     /// Set if the swarm is known to have a leader.
     has_leader: bool,
     source: SourceOptions,
-    /// The user is asked only once.
+    /// The cached unlock key, so that the user is prompted only once.
     unlock_key: Option<String>,
     /// The firewalls whose rules in `DOCKER-USER` become allow lists. Initially only this host's.
     firewalls: Vec<HostRules>,
@@ -178,8 +175,7 @@ impl SwarmReader {
         })
     }
 
-    /// Switches to reading a running swarm whose services leave it one after the other. Returns `choices`
-    /// with the user's options added.
+    /// Switches to reading a running swarm whose services are being migrated one by one. Returns `choices` with the user's options added.
     pub fn follow(&mut self, mut choices: TranslationInputs) -> TranslationInputs {
         choices
             .allow
@@ -192,8 +188,7 @@ impl SwarmReader {
         choices
     }
 
-    /// Checks whether this host's Docker swarm has a leader, which will confirm its last change. The files
-    /// alone cannot show that.
+    /// Checks whether this host's Docker swarm has a leader. A leader will commit the swarm's last change, which the files alone cannot show.
     pub async fn detect_leader(&mut self, swarm_dir: &Path) {
         self.has_leader =
             is_in_docker_swarm(swarm_dir) && EngineApi(&engine_socket(None)).get("/nodes").await.is_ok();
@@ -226,7 +221,7 @@ impl SwarmReader {
         ))
     }
 
-    /// `own` is this host's node in the old swarm.
+    /// Translates the old swarm. The second argument is this host's node in that swarm.
     pub fn translate(&self, old: &OldSwarm, own: Option<&Node>) -> anyhow::Result<Translation> {
         let mut allowed = self.source.allow.clone();
         if self.is_following {

@@ -25,7 +25,7 @@ const HEALTH_LOG_LEN: usize = 5;
 /// Estimates this host's downtime for an in-place migration of these services.
 ///
 /// # Errors
-/// When the Docker Engine does not answer.
+/// Fails if the Docker Engine does not respond.
 pub async fn estimate_in_place(state: &ClusterState) -> anyhow::Result<Downtime> {
     let specs: Vec<&ServiceSpec> = state.services.values().map(|service| &service.spec).collect();
     let measured = measure_containers(&engine_socket(None), &specs).await?;
@@ -40,7 +40,7 @@ pub async fn estimate_in_place(state: &ClusterState) -> anyhow::Result<Downtime>
 /// the Docker Engine's.
 ///
 /// # Errors
-/// When the Docker Engine does not answer.
+/// Fails if the Docker Engine does not respond.
 pub async fn measure_containers(socket: &Path, specs: &[&ServiceSpec]) -> anyhow::Result<HostMeasurements> {
     let api = EngineApi(socket);
     let info = api.get("/info").await?;
@@ -99,9 +99,7 @@ fn measure_container(inspected: &Value) -> Container {
     }
 }
 
-/// The first process of a container gets a signal only if it has a handler for it, or has blocked it in order
-/// to wait for it (pid_namespaces(7)). `status` is the process's file in `/proc`. Returns false if that file
-/// or the signal is unknown.
+/// Whether a container's PID 1 ignores the signal. PID 1 receives a signal only if it has a handler for it, or has blocked it in order to wait for it (pid_namespaces(7)). `status` is the content of `/proc/PID/status`. Returns false if the status or the signal is unknown.
 fn ignores_signal(status: &str, signal: &str) -> bool {
     let name = format!("SIG{}", signal.to_uppercase().trim_start_matches("SIG"));
     let number = signal

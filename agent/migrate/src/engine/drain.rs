@@ -48,7 +48,7 @@ pub async fn undo(old: &OldSwarm) -> anyhow::Result<()> {
     .await
 }
 
-/// Unlocks Docker if needed. With autolock, it is locked after each start.
+/// Unlocks Docker's swarm if needed. With autolock, the swarm is locked after each start of Docker.
 pub async fn unlock(old: &OldSwarm) -> anyhow::Result<()> {
     let socket = engine_socket(None);
     if EngineApi(&socket).get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {

@@ -75,8 +75,7 @@ async fn acquire_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
     }
 }
 
-/// Removes the holds. Volumes and images that lost their container in the migration get a stopped container,
-/// and are listed.
+/// Removes the holds. Volumes and images that no container uses after the migration stay protected by a stopped container, and are printed.
 pub async fn release() -> anyhow::Result<()> {
     let containers = inventory::containers().await?;
     let holds = parse_holds(&containers)?;
@@ -136,7 +135,7 @@ fn parse_holds(containers: &[Value]) -> anyhow::Result<Vec<Hold>> {
         .collect()
 }
 
-/// Leaves out the images that this host does not have.
+/// Resolves image names to ids. Skips the images that this host does not have.
 async fn image_ids(images: &BTreeSet<String>) -> anyhow::Result<BTreeSet<String>> {
     let socket = engine_socket(None);
     let mut ids = BTreeSet::new();
@@ -178,8 +177,7 @@ fn container_body(hold: &Hold) -> Value {
     })
 }
 
-/// A container that runs the host's `sleep` with the host's libraries, so that no program of the image runs.
-/// Docker starts it before it serves its API or starts any task.
+/// Returns the body of a container that runs the host's `sleep` with the host's libraries, so that no program from the image runs. Docker starts this container before it serves its API or starts any task.
 fn idle_container(hold: &Hold) -> anyhow::Result<Value> {
     let mut body = container_body(hold);
     body["Labels"] = json!({LABEL: serde_json::to_string(hold)?});

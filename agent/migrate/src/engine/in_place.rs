@@ -166,8 +166,7 @@ async fn leave_docker(
     Err(error.context("this host stays in the Docker swarm"))
 }
 
-/// Lets Docker Swarm start its tasks again, waits for those that ran before, and removes what the migration
-/// has left.
+/// Lets Docker Swarm start its tasks again, waits for the tasks that ran before, and removes the migration's leftovers.
 pub async fn resume_docker_swarm(reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
     drain::undo(&reader.read_quietly(swarm_dir)?).await?;
     let file = BaselineFile::beside(swarm_dir);
@@ -273,7 +272,7 @@ pub async fn stop_docker() -> anyhow::Result<()> {
     );
     disk::replace(&path, names.join("\n").as_bytes()).with_context(|| format!("write {}", path.display()))?;
     say!("stopping Docker and its containers");
-    // Units that need Docker would be stopped with it, and not started again.
+    // By default, systemd would also stop the units that require Docker, and would not start them again.
     systemctl(&[
         "stop",
         "--job-mode=ignore-requirements",

@@ -126,8 +126,7 @@ async fn open(
     Ok(migrator)
 }
 
-/// The addresses come from Docker's API. The files often have 0.0.0.0 or 127.0.0.1 as the address of a
-/// manager.
+/// Lists the swarm's hosts. The addresses come from Docker's API, because the files often have 0.0.0.0 or 127.0.0.1 as a manager's address.
 async fn hosts_of(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
     let listed = EngineApi(&engine_socket(None)).get("/nodes").await;
     let listed = listed.context(
@@ -306,8 +305,7 @@ pub async fn run(
     }
 }
 
-/// The plan does not know where an unmigrated service has its data. A drain could start that service on an
-/// empty volume.
+/// Fails if a service that is not migrated may have data on one of `hosts`. The plan does not track that service's data, so a drain could restart the service on an empty volume.
 fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
     let old = &observed.old;
     let is_safe = |id: &String| {
@@ -337,8 +335,7 @@ async fn run_steps(
     consent: &ConsentOptions,
     until: Option<&str>,
 ) -> anyhow::Result<()> {
-    // A service that does not start stops the migration once. The user decides whether to continue without
-    // it.
+    // If a service does not start, the migration stops. The first step of the next run does not wait for the service, so the user can continue without it.
     let mut has_stepped = false;
     loop {
         if let Phase::Switching { hosts, services } = migrator.record.phase.clone() {

@@ -69,7 +69,7 @@ pub async fn show() -> anyhow::Result<()> {
     report("").await
 }
 
-/// Like [`show`], below the figures of the old swarm.
+/// Like [`show`], but first prints the old swarm's counts.
 pub async fn show_after(before: &Counts) -> anyhow::Result<()> {
     say!("Before the move:  {before}");
     report("Now:              ").await

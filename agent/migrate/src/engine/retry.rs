@@ -9,7 +9,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// How often the reason for waiting is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The connection to a host has ended, so repeating the request is useless.
+/// The connection to a host was lost, so retrying the request is pointless.
 #[derive(Debug, thiserror::Error)]
 #[error("no connection to {0}")]
 pub struct ConnectionLost(pub String);

@@ -17,7 +17,7 @@ pub struct SealedState {
 }
 
 impl SealedState {
-    /// The file lies next to Docker's `swarm` directory.
+    /// Uses a file next to Docker's `swarm` directory.
     pub fn beside(swarm_dir: &Path) -> SealedState {
         SealedState {
             file: swarm_dir.with_file_name("swarm.from-skep"),

@@ -32,7 +32,7 @@ pub fn compare(baseline: &Baseline, skep: &ClusterState, hosts: &Inventories) ->
 pub struct BaselineFile(PathBuf);
 
 impl BaselineFile {
-    /// The file lies next to Docker's `swarm` directory.
+    /// Uses a file next to Docker's `swarm` directory.
     pub fn beside(swarm_dir: &Path) -> BaselineFile {
         BaselineFile(swarm_dir.with_file_name("swarm.baseline.json"))
     }
@@ -59,7 +59,7 @@ impl BaselineFile {
         self.store(baseline, &swarm.state)
     }
 
-    /// Creates the file if it is missing. It tells a repeated `undo` that the node may still be drained.
+    /// Creates the file if it is missing. The file's existence signals to a repeated `undo` that the node may still be drained.
     pub fn create(&self) -> anyhow::Result<()> {
         self.write(&self.load()?)
     }

@@ -18,9 +18,9 @@ use super::engine_api::{EngineApi, EngineApiError};
 use crate::core::undo::{Difference, Step, network_body};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// An update is retried if Docker changed the object just before it.
+/// The max attempts for an update that conflicts with a concurrent change by Docker.
 const MAX_UPDATE_ATTEMPTS: u32 = 10;
-/// Max attempts at the remaining steps.
+/// The max number of rounds of comparing and applying the remaining steps.
 const MAX_ROUNDS: u32 = 3;
 /// How long Docker may refuse a network because the containers of its predecessor are still being removed.
 const NETWORK_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -158,7 +158,7 @@ async fn apply_step(api: EngineApi<'_>, step: &Step) -> anyhow::Result<()> {
 /// Changes the spec of the object at `path`. Tries again if the object's version has changed meanwhile.
 ///
 /// # Errors
-/// When the Engine does not answer, or refuses.
+/// Fails if the Engine does not respond, or rejects the update.
 pub async fn update(
     api: EngineApi<'_>,
     path: &str,
@@ -226,7 +226,7 @@ async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Valu
     Ok(json!(spec))
 }
 
-/// A node that is down never reports that its tasks have ended, so the wait has a limit.
+/// Waits until the service's tasks have stopped. The wait has a timeout, because a node that is down never reports that its tasks have ended.
 async fn wait_until_stopped(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<()> {
     let grace = spec.task.container.stop_grace_period.unwrap_or_default();
     let end = Instant::now() + STOP_TIMEOUT + Duration::from_nanos(grace.unsigned_abs());
@@ -276,8 +276,7 @@ async fn path_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<S
     ))
 }
 
-/// Matches the exact name. In a path, Docker would treat a name such as `db` as a prefix of another object's
-/// id.
+/// Looks up an object's id by its exact name. In a URL path, Docker would treat a name such as `db` as a prefix of another object's id.
 async fn id_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
     let id = |object: &Value| match kind {
         "/networks" => (object["Name"] == name && object["Scope"] == "swarm").then(|| text(&object["Id"])),

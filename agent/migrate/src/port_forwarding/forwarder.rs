@@ -14,15 +14,14 @@ use skep_network::io::{iptables, nft, policy_routes};
 
 use super::health_check;
 
-/// How many test rounds run for a new table before a port is left without targets. Other hosts may get the
-/// table a moment later.
+/// The max number of health check rounds for a new table before a port is left without targets. Other hosts may receive the table slightly later.
 const INITIAL_TEST_ROUNDS: u32 = 3;
 
 #[derive(Debug)]
 pub struct PortForwarder {
     host: HostTable,
     health: TargetHealth,
-    /// The script that is in force. It is empty if an earlier agent wrote the table.
+    /// The nftables script that was last applied. Empty if an earlier agent process wrote the table.
     script: String,
     /// The warnings that were logged last. `None` until the targets of this table have been tested.
     logged: Option<Vec<String>>,
@@ -38,7 +37,7 @@ impl PortForwarder {
         }
     }
 
-    /// Whether `other` numbers all hosts as the current table does, so that marks and routes stay the same.
+    /// Whether `other` gives all hosts the same numbers as the current table, so that marks and routes stay the same.
     pub fn has_same_hosts(&self, other: &HostTable) -> bool {
         self.host.own == other.own && self.host.table.hosts == other.table.hosts
     }
@@ -125,7 +124,7 @@ impl PortForwarder {
 /// Removes the rules and the stored table. No agent may be maintaining them meanwhile.
 ///
 /// # Errors
-/// When a step fails. The file is removed last, so that the removal can be retried.
+/// Fails if a step fails. The file is removed last, so that the removal can be retried.
 pub async fn remove(state_dir: &Path) -> anyhow::Result<()> {
     let file = PortForwardingFile::new(state_dir);
     if file.exists() {

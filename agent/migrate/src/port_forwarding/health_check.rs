@@ -1,5 +1,4 @@
-//! Tests whether another host answers on a TCP port. `agent/network/src/core/port_forwarding/targets.rs`
-//! chooses the tests and judges the answers.
+//! Tests whether another host accepts connections on a TCP port. `agent/network/src/core/port_forwarding/targets.rs` chooses the tests and evaluates the results.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -11,14 +10,14 @@ use tokio::time::timeout;
 
 const DEADLINE: Duration = Duration::from_millis(400);
 
-/// `mark` tells the firewall which source address the attempt gets.
+/// Attempts one connection. The firewall uses `mark` to choose the source address.
 ///
 /// The service does not notice the test, because the kernel delays the last packet of the handshake, and the
 /// test resets the connection before that packet is sent. Some servers, such as MySQL, would block a host
 /// that keeps connecting without logging in.
 ///
 /// # Errors
-/// When no socket can be made.
+/// Fails if the socket cannot be created.
 pub async fn run(test: ConnectTest, mark: u32) -> io::Result<ConnectResult> {
     let socket = TcpSocket::new_v4()?;
     let options = SockRef::from(&socket);

@@ -32,7 +32,7 @@ pub async fn watch(state_dir: &Path, engine: &Engine, show: impl Fn(Option<&str>
 /// Returns a warning for the user if a service exists in both Docker Swarm and Skep.
 ///
 /// # Errors
-/// When the migration's table is damaged, or this host is not a working manager of Docker Swarm.
+/// Fails if the migration's table is corrupt, or if this host is not a working manager of Docker Swarm.
 pub async fn conflict_warning(state_dir: &Path, engine: &Engine) -> anyhow::Result<Option<String>> {
     let Some(host) = PortForwardingFile::new(state_dir).load()? else {
         return Ok(None);

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::forwarder::{self, PortForwarder};
 
-/// The pause between two rounds of tests.
+/// The interval between two rounds of health checks.
 const TEST_INTERVAL: Duration = Duration::from_millis(400);
 /// How often rules that another program has removed are restored.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);

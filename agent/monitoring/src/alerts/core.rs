@@ -1,9 +1,9 @@
 //! Pure functions that decide when alerts are sent, and what they contain.
 //!
 //! - [`webhook`]: the URL that alerts are sent to, and how the swarm stores it.
-//! - [`memory`]: when each issue began, and which alerts were sent.
+//! - [`tracker`]: when each issue began, and which alerts were sent.
 //! - [`message`]: the alert's JSON body.
-//! - [`shown`]: the output of `skep alert ls` and `skep status`.
+//! - [`status`]: the output of `skep alert ls` and `skep status`.
 
 pub mod message;
 pub mod status;

@@ -14,7 +14,7 @@ use super::core::{self, DiskStats, InterfaceStats};
 /// Length of a tick of `/proc/stat`, in nanoseconds (USER_HZ is 100 on all of Linux's architectures but alpha
 /// and ia64).
 const TICK_NS: u64 = 10_000_000;
-/// A cgroup v1 limit above this means no limit, which the kernel shows as the largest page-aligned number.
+/// A cgroup v1 limit above this value means "unlimited". The kernel shows "unlimited" as the largest page-aligned number.
 const NO_LIMIT: u64 = 1 << 62;
 
 /// Returns `None` for a missing file: the container has ended, or the kernel lacks this counter.
@@ -89,7 +89,7 @@ fn physical_interfaces(address: &str) -> BTreeMap<String, InterfaceUsageStats> {
     nics.collect()
 }
 
-/// Counters of the physical disks only, because the I/O of virtual devices is also counted there.
+/// Returns the counters of physical disks only, because they already include the I/O of virtual devices.
 pub fn disks() -> BTreeMap<String, DiskStats> {
     let mut disks = core::parse_diskstats(&read_text("/proc/diskstats").unwrap_or_default());
     disks.retain(|name, _| Path::new("/sys/block").join(name).join("device").exists());
@@ -110,7 +110,7 @@ fn disk(dir: &Path) -> Option<(String, DiskUsageStats)> {
     Some((dir.display().to_string(), measure))
 }
 
-/// Measures the container of this process. Returns `None` if it has ended.
+/// Measures the container that runs the process `pid`. Returns `None` if the process has exited.
 pub fn process(mounts: &CgroupMounts, pid: i64) -> Option<TaskUsageStats> {
     let groups = read_text(format!("/proc/{pid}/cgroup"))?;
     let devices = read_text(format!("/proc/{pid}/net/dev"))?;
@@ -175,7 +175,7 @@ fn read_cgroup_v1(measure: TaskUsageStats, group: impl Fn(&str) -> Option<PathBu
     }
 }
 
-/// What the memory of a container is used for, in bytes.
+/// A breakdown of a container's memory usage, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
     pub total: u64,

@@ -146,7 +146,7 @@ pub fn chain(tables: &Tables) -> String {
     )
 }
 
-/// Formats a set of interfaces. No interface has the index 0.
+/// Formats the uplinks as an nft set. Without uplinks, returns `{ 0 }`, which matches no interface.
 fn interface_set<'a>(uplinks: impl Iterator<Item = &'a UplinkEntry>) -> String {
     nft_set(uplinks.map(|uplink| uplink.ifindex.to_string())).unwrap_or("{ 0 }".to_string())
 }

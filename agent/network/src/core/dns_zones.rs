@@ -19,8 +19,7 @@ pub struct ZoneInputs<'a> {
     pub items: &'a Assignments,
     /// By node index: `false` while the node fails its probes. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
-    /// Nodes that fail their probes, but whose kernel still responds. Their tasks are used only if a service
-    /// has no others.
+    /// Nodes that fail their probes, but whose kernel still responds. Tasks on these nodes are used only if a service has no other tasks.
     pub silent: &'a BTreeSet<u32>,
     pub self_index: u32,
     /// This node's own addresses for clients.
@@ -168,8 +167,7 @@ impl ZoneInputs<'_> {
         }
     }
 
-    /// The addresses on which all published ports answer. Floating IPs outlive nodes, so the nodes' own
-    /// addresses are used only for an address family that has no floating IP.
+    /// The addresses on which all published ports are reachable. Floating IPs outlive nodes, so the nodes' own addresses are used only for an address family that has no floating IP.
     fn mesh_addresses(&self, has_v6: bool) -> Vec<IpAddr> {
         let shared: Vec<IpAddr> = shared_addresses(self.items)
             .filter(|address| has_v6 || address.is_ipv4())
@@ -189,8 +187,7 @@ impl ZoneInputs<'_> {
         nodes.filter(move |node| node.ready && is_alive(node.index))
     }
 
-    /// A node's addresses for clients: those in its label, else its data path address. A node knows only its
-    /// own IPv6 addresses, so each node answers with its own.
+    /// Returns the addresses at which clients reach a node: the addresses in its label, or else its data path address. Nodes do not know each other's IPv6 addresses, so each node adds only its own.
     fn node_addresses(&self, node: &PeerAssignment, has_v6: bool) -> Vec<IpAddr> {
         let labelled = node.client_addresses.iter().map(|address| address.ip());
         let mut addresses: Vec<IpAddr> = labelled.collect();
@@ -211,8 +208,7 @@ pub fn shared_addresses(items: &Assignments) -> impl Iterator<Item = IpAddr> {
     shared.map(|address| Address::ip(address.address))
 }
 
-/// The labels for a port in the name of an SRV record, with the transport: the number of the container's
-/// port, and the port's name. A TCP port without a name counts as HTTP.
+/// Returns the (service label, transport) pairs for a port's SRV records. The labels are the container's port number and the port's name. A TCP port without a name counts as HTTP.
 fn srv_labels(port: &PortConfig) -> Vec<(String, &'static str)> {
     let transport = match port.protocol() {
         Protocol::Tcp => "tcp",

@@ -1,7 +1,4 @@
-//! Chooses the interface for a floating IP. The choices are the interface given with `--interface`, an
-//! interface in the address's subnet, the default route's interface, and the data path's interface. Also
-//! decides whether the swarm is too small for a majority. The nodes of such a swarm must check whether the
-//! router answers.
+//! Chooses the interface for a floating IP. The choices are the interface given with `--interface`, an interface in the address's subnet, the default route's interface, and the data path's interface. Also decides whether the swarm is too small for a majority. The nodes of such a swarm must check whether the router responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,13 +20,11 @@ const MAX_OBSERVERS_WITHOUT_MAJORITY: usize = 2;
 pub struct Placement {
     pub address: IpAddr,
     pub dedicated: bool,
-    /// None: this node has no interface for it.
+    /// `None` if this node has no interface for the address.
     pub interface: Option<Interface>,
-    /// The swarm is too small for a majority, so a node that loses contact with the other checks its own
-    /// link.
+    /// Whether the swarm is too small for a majority. If so, a node that loses contact with the other node checks its own link.
     pub is_two_node: bool,
-    /// The owners that have an ingress hook and have not confirmed that the provider routes the address to
-    /// them.
+    /// The candidate nodes that have an ingress hook, and have not yet confirmed that the provider routes the address to them.
     pub unconfirmed: BTreeSet<u32>,
 }
 
@@ -60,7 +55,7 @@ pub struct Interface {
     pub route: Option<IpNet>,
 }
 
-/// Keyed by lease index.
+/// The placement of each floating IP, by lease index.
 pub type Placements = BTreeMap<u32, Placement>;
 
 /// Computes the placements of all floating IPs on this node, and the problems with them.
@@ -129,8 +124,7 @@ pub fn entries(placements: &Placements) -> Vec<IngressEntry> {
     entries.collect()
 }
 
-/// Prefers the named interface, then one in the address's subnet. Otherwise the address is routed: a public
-/// address arrives on the interface of the default route, and a private one on that of the data path.
+/// Chooses the interface for a floating IP. Prefers the configured interface, then an interface in the address's subnet. Otherwise the address is routed: a public address arrives on the default route's interface, and a private address on the data path's interface.
 fn choose_link<'a>(
     item: &FloatingIpAssignment,
     subnet: IpNet,

@@ -127,8 +127,7 @@ impl<'a> NameIndex<'a> {
         }
     }
 
-    /// Adds the addresses of this node's own tasks. `items.endpoints` does not list a task that is still
-    /// starting.
+    /// Adds the addresses of the tasks on this node. `assignments.endpoints` does not list a task that is still starting.
     fn add_own_tasks(&mut self, items: &'a Assignments) {
         let Some(swarm) = &items.swarm else { return };
         for task in items.tasks.values() {

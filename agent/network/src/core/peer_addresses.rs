@@ -37,7 +37,7 @@ fn own_peer(items: &Assignments) -> Option<&PeerAssignment> {
     items.peers.get(&items.swarm.as_ref()?.self_node_id)
 }
 
-/// The address that `from` uses for `to`. Packets of `to` arrive at `from` with this source.
+/// Returns the address at which `from` reaches `to`. Packets from `to` also arrive at `from` with this source address.
 pub fn address_between(from: &PeerAssignment, to: &PeerAssignment) -> Option<IpAddr> {
     let Some(local) = &to.local_address else {
         return parse_ip(&to.underlay);
@@ -57,13 +57,13 @@ pub fn peer_address(items: &Assignments, peer: &PeerAssignment) -> Option<IpAddr
     own_peer(items).map_or_else(|| parse_ip(&peer.underlay), |own| address_between(own, peer))
 }
 
-/// This node's advertised address, if that is translated to `local`.
+/// Returns this node's advertised address if NAT translates it to `local`.
 pub fn translated_address(items: &Assignments, local: IpAddr) -> Option<IpAddr> {
     let own = own_peer(items).filter(|own| own.local_address.is_some())?;
     parse_ip(&own.underlay).filter(|advertised| *advertised != local)
 }
 
-/// Makes the data plane send from `local`, and recognize the advertised addresses that `tables.nodes` lacks.
+/// Makes the data plane use `local` as its source address, and recognize the advertised addresses that are not in `tables.nodes`.
 pub fn add_nat_addresses(tables: &mut Tables, items: &Assignments, self_index: u32, local: IpAddr) {
     if let Some(own) = tables.nodes.iter_mut().find(|node| node.index == self_index) {
         own.underlay = local;

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-/// `st` of a socket, include/net/tcp_states.h.
+/// The socket states in the `st` column (include/net/tcp_states.h).
 const ESTABLISHED: u8 = 1;
 const SYN_RECV: u8 = 3;
 const FIN_WAIT1: u8 = 4;
-/// Also the state of a UDP socket that is not connected.
+/// A UDP socket that is not connected also has this state.
 const CLOSE: u8 = 7;
 const CLOSE_WAIT: u8 = 8;
 const LAST_ACK: u8 = 9;
@@ -20,9 +20,7 @@ const CLOSING: u8 = 11;
 pub struct Sockets {
     /// Ports that accept connections from outside the container.
     pub listening: BTreeSet<u16>,
-    /// Incoming connections that still have data to exchange, or data that the client has not acknowledged.
-    /// An unacknowledged FIN alone does not count: a client that is gone would keep the task for two minutes
-    /// (`tcp_orphan_retries`).
+    /// The number of incoming connections that still have data to exchange, or data that the client has not acknowledged. An unacknowledged FIN alone does not count, because a vanished client would then delay the task's shutdown by two minutes (`tcp_orphan_retries`).
     pub open_connections: usize,
 }
 
@@ -84,7 +82,7 @@ fn parse_line(text: &str) -> Option<SocketEntry> {
     })
 }
 
-/// 127.0.0.0/8, ::1 or ::ffff:127.0.0.0/104.
+/// Whether a hexadecimal address is in 127.0.0.0/8, ::1 or ::ffff:127.0.0.0/104. Returns `None` if it is malformed.
 fn is_loopback(address: &str) -> Option<bool> {
     let words: Option<Vec<u32>> = (0..address.len() / 8)
         .map(|n| u32::from_str_radix(address.get(n * 8..n * 8 + 8)?, 16).ok())

@@ -45,10 +45,10 @@ pub enum RequestError {
     InUse { address: Ipv4Addr, network: String },
 }
 
-/// Everything that the driver must still know after a restart.
+/// The driver's persistent state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriverRecords {
-    /// The local Docker networks that stand for overlays, by the Engine's network id.
+    /// The local Docker networks that represent overlays, by the Engine's network id.
     pub twins: BTreeMap<String, LocalNetworkRecord>,
     /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has
     /// created on this node.
@@ -60,7 +60,7 @@ pub struct DriverRecords {
     pub bridges: Bridges,
 }
 
-/// What the Engine's list of networks says about the host's bridges.
+/// The host's bridges, classified by means of the Engine's network list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bridges {
     /// The interface of the Docker network `docker_gwbridge`, if that network is known to exist.

@@ -38,7 +38,7 @@ pub fn dns_redirect_script() -> String {
     )
 }
 
-/// The script that removes the redirection, so that Docker's resolver answers again.
+/// The script that removes the redirection, so that DNS queries go to Docker's resolver again.
 pub fn dns_redirect_removal_script() -> &'static str {
     "table ip skep_names\ndelete table ip skep_names\n"
 }

@@ -25,8 +25,7 @@ const DNS_PORT: u16 = 53;
 /// The address of systemd-resolved, which no interface lists.
 const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const BACKLOG: i32 = 1024;
-/// A released port stays bound until its proxy has stopped, and until child processes that are starting have
-/// called `exec`.
+/// How often a bind is retried while the port is being released. A released port stays bound until its proxy has stopped, and until child processes that are starting have called `exec`.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RELEASE_ATTEMPTS: u32 = 40;
 
@@ -126,7 +125,7 @@ impl HostPorts {
             let reservation = loop {
                 match self.bind(record, request.container, request.snapshot) {
                     Ok(reservation) => break Some(reservation),
-                    // The kernel has no IPv6, and the user did not ask for it.
+                    // The kernel has no IPv6, and the user did not explicitly request an IPv6 address.
                     Err(error) if records.len() > 1 && error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
                         break None;
                     }
@@ -197,8 +196,7 @@ impl HostPorts {
     }
 }
 
-/// Port 53 is bound on each address separately, because the wildcard address would conflict with the node's
-/// own resolver.
+/// Returns the IPv4 addresses to bind for this record. Port 53 is bound on each address separately, because the wildcard address would conflict with the node's own resolver.
 fn ipv4_addresses(record: &PortRecord, snapshot: &Snapshot) -> BTreeSet<IpAddr> {
     if record.host_port != DNS_PORT || !record.host_ip.is_unspecified() {
         return BTreeSet::from([record.host_ip]);

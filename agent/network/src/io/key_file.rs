@@ -26,7 +26,7 @@ impl KeyFile {
     /// announces new keys.
     ///
     /// # Errors
-    /// When the file is there and cannot be read.
+    /// When the file exists but cannot be read.
     pub fn load(&self) -> Result<Option<Keys>, FileError> {
         let bytes = default_if_not_found(in_place(|| disk::read(&self.path)));
         let bytes = bytes.on_file("read the node's WireGuard keys", &self.path)?;

@@ -48,9 +48,7 @@ fn raise_file_limit() -> u64 {
 }
 
 impl PortGuards {
-    /// Reserves `ports` and releases all others. `own` lists the node's addresses. Returns the error for each
-    /// port that could not be bound, usually because another process uses it. The next call tries these ports
-    /// again.
+    /// Reserves `ports` and releases all others. `local_addresses` lists the node's addresses. Returns the error for each port that could not be bound, usually because another process uses it. The next call tries these ports again.
     pub fn reserve(&mut self, ports: &BTreeSet<Port>, own: &[IpAddr]) -> BTreeMap<Port, std::io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
@@ -80,9 +78,7 @@ impl PortGuards {
     }
 }
 
-/// Binds the port on all addresses with one socket. Port 53 is instead bound on each address in `own`,
-/// because a wildcard address would clash with the node's DNS on the resolver's address, and often with a
-/// stub resolver on the loopback.
+/// Binds the port on all addresses with one socket. Port 53 is instead bound on each of `local_addresses`, because a wildcard address would clash with the node's DNS on the resolver's address, and often with a stub resolver on the loopback.
 fn bind_all(port: Port, own: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);

@@ -20,7 +20,7 @@ const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 /// The node's name servers, in order. Empty if there is no file.
 ///
 /// # Errors
-/// When a file is there and cannot be read.
+/// When a file exists but cannot be read.
 pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
     let configured: Vec<SocketAddr> = defaults()?
         .nameservers
@@ -40,10 +40,10 @@ pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
     Ok(servers)
 }
 
-/// See [`resolv::defaults`].
+/// Reads the default DNS settings of containers. See [`resolv_conf::defaults`].
 ///
 /// # Errors
-/// When a file is there and cannot be read.
+/// When a file exists but cannot be read.
 pub fn defaults() -> Result<DnsConfig, FileError> {
     Ok(resolv_conf::defaults(
         &read_or_empty(RESOLV_CONF)?,
@@ -54,7 +54,7 @@ pub fn defaults() -> Result<DnsConfig, FileError> {
 /// The contents of Docker's `daemon.json`. Empty if there is no file.
 ///
 /// # Errors
-/// When the file is there and cannot be read.
+/// When the file exists but cannot be read.
 pub fn daemon_json() -> Result<String, FileError> {
     read_or_empty(DAEMON_JSON)
 }

@@ -60,7 +60,7 @@ pub async fn redirect(namespace: &Path) -> Result<(), SandboxError> {
     .await?)
 }
 
-/// Removes the redirection, so that Docker's resolver answers the container again.
+/// Removes the redirection, so that the container's queries go to Docker's resolver again.
 ///
 /// # Errors
 /// When the rules cannot be applied in the namespace. It is not an error if the container has exited
@@ -81,7 +81,7 @@ async fn apply_removal(namespace: &Path) -> Result<(), SandboxError> {
     .await?)
 }
 
-/// Returns those of `ports` for which the container has an IPv4 socket, but no IPv6 socket.
+/// Returns the subset of `ports` for which the container has an IPv4 socket, but no IPv6 socket.
 ///
 /// # Errors
 /// When the namespace cannot be entered, or its socket tables cannot be read.

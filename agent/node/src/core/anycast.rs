@@ -5,10 +5,9 @@ use skep_model::Assignments;
 
 use crate::core::condition::{Component, Condition};
 
-/// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated`: no other node
-/// responds to probes.
+/// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated` means that no other node responds to probes.
 ///
-/// A full disk or a stopped Engine is no reason, because the node still forwards connections to other nodes.
+/// A full disk or a stopped Engine does not withdraw the routes, because the node still forwards connections to other nodes.
 pub fn reason_to_withdraw(
     items: &Assignments,
     condition: &Condition,
@@ -29,7 +28,7 @@ pub fn reason_to_withdraw(
         .peers
         .values()
         .filter(|peer| peer.ready && peer.index != swarm.self_index);
-    // With one peer, the fault may just as well be that peer's.
+    // With only one peer, that peer may be the one that has failed.
     (is_isolated && peers.count() > 1).then_some("the node reaches no other node")
 }
 

@@ -1,5 +1,4 @@
-//! Holds the facts that a node has detected about itself, and the list of its problems. Together they form
-//! the node's *condition*. [`Condition::hello`] turns the condition into the node status for the managers.
+//! Holds the facts that a node has detected about itself, and the list of its problems. Together they form the node's *condition*. [`Condition::node_status`] turns the condition into the node status for the managers.
 //!
 //! To report a new kind of problem, add a [`Component`] here and call `ConditionReporter::set_problem` where
 //! the problem is found.
@@ -18,7 +17,7 @@ pub enum Component {
     Storage,
     /// The network does not come up.
     NetworkStart,
-    /// The Docker Engine does not answer.
+    /// The Docker Engine does not respond.
     Engine,
     /// The network is up, but its containers do not reach those of other nodes.
     Outage,
@@ -47,8 +46,7 @@ impl Component {
         )
     }
 
-    /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. `None`:
-    /// `daemon/findings.rs` chooses them, because they depend on further facts.
+    /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. Returns `None` if they depend on further facts; `daemon/findings.rs` then chooses them.
     fn advice(self) -> Option<(&'static str, &'static str)> {
         match self {
             Component::Metrics => Some((
@@ -74,8 +72,7 @@ pub struct Condition {
     pub local_networks: Vec<String>,
     /// See [`NodeDescription::local_address`].
     pub local_address: String,
-    /// Whether packets with another node's source address arrive here, as a [`skep_swarm::model::Dsr`] and as
-    /// text.
+    /// Whether packets with another node's source address arrive here, as a [`skep_model::Dsr`] and as text.
     pub dsr: (i32, String),
     /// Largest IP packet, in bytes, that containers of other nodes can send here; 0 until the network is up.
     pub mtu: u32,

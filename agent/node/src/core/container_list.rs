@@ -1,19 +1,17 @@
 //! Compares the Docker Engine's container list with what the node already knows. Decides which containers to
 //! inspect, and which state to assume if an inspection fails.
 //!
-//! The Engine serves the list from a copy in memory. An inspection, however, needs the container's lock. A
-//! starting container holds that lock while it waits for a volume's server. So the inspection hangs if that
-//! server does not answer.
+//! The Engine serves the list from a copy in memory. An inspection, however, needs the container's lock. A starting container holds that lock while it waits for a volume's server. So the inspection hangs if that server does not respond.
 
 use skep_docker::core::container::{Container, Phase};
 
-/// Whether the list entry differs from the known state, so that the container must be inspected.
+/// Whether the list entry differs from the cached state, so that the container must be inspected.
 pub fn needs_inspection(known: Option<&Container>, row: &Container) -> bool {
     match (known.map(|known| (&known.phase, known.health)), &row.phase) {
         (Some((Phase::Created, _)), Phase::Created) => false,
         // The row of an exited container has no health.
         (Some((Phase::Exited { .. }, _)), Phase::Exited { .. }) => false,
-        // A process id of 0 means that the known state came from the list, not from an inspection.
+        // A process id of 0 means that the cached state came from the list, not from an inspection.
         (Some((Phase::Running { pid }, health)), Phase::Running { .. }) => *pid == 0 || health != row.health,
         _ => true,
     }

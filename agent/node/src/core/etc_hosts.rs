@@ -15,8 +15,7 @@ ff02::1\tip6-allnodes
 ff02::2\tip6-allrouters
 ";
 
-/// The addresses of the task's host name. `None` if Docker's own file is right: the task is not on the
-/// ingress network, or only there.
+/// The addresses for the task's host name. Returns `None` if Docker's own file is correct, because the task is either not on the ingress network or on no other network.
 pub fn own_addresses(task: &TaskAssignment, items: &Assignments) -> Option<Vec<IpAddr>> {
     let is_ingress = |id: &String| items.networks.get(id).is_some_and(|network| network.ingress);
     let others = task

@@ -73,9 +73,7 @@ pub fn detect_change(address: IpAddr, known: &NicsByAddress, snapshot: &Snapshot
     }
 }
 
-/// Returns the NICs to remember for this node's addresses, and whether an address is gone and has a
-/// replacement. For `settled` addresses, the NIC's list of other addresses is not updated: an address that
-/// was added later may be the replacement, because some hosts have both for a while.
+/// Returns the NICs to record for this node's addresses, and whether any address has been replaced. For `settled` addresses, the NIC's list of other addresses is not updated. An address that was added later may be the replacement, because some hosts have both the old and the new address for a while.
 pub fn update_nics(
     own: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,

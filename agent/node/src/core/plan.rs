@@ -3,9 +3,7 @@
 //! the task and its connections can end (`skep.drain`). Also derives the task's state and error, such as
 //! "non-zero exit".
 //!
-//! The planner is level-triggered: every call looks at everything, so missed events and unfinished plans do
-//! not matter. A task has at most one action in flight. Reporting a status costs nothing, so the planner does
-//! that first.
+//! The planner is level-triggered: every call examines the complete state, so missed events and unfinished plans do not matter. A task has at most one action in flight. Reporting a status costs nothing, so the planner does that first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +66,7 @@ pub enum Action {
         task_id: String,
         container_id: String,
     },
-    /// Wait until the task listens: on the TCP ports it publishes, else on any.
+    /// Wait until the task listens on the TCP ports that it publishes, or on any port if it publishes none.
     AwaitListening {
         task_id: String,
         pid: i64,
@@ -79,7 +77,7 @@ pub enum Action {
         pid: i64,
         remaining: Millis,
     },
-    /// Stop signal, then kill after the grace period.
+    /// Send the stop signal, then kill the container after the grace period.
     Stop {
         task_id: String,
         container_id: String,
@@ -174,7 +172,7 @@ pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Time
     for container in observed.containers.values() {
         by_task.entry(&container.task_id).or_default().push(container);
     }
-    // Old containers go first: they may hold what new ones need.
+    // Containers of unassigned tasks are handled first, because they may hold resources that new containers need.
     for (id, containers) in by_task.iter().filter(|(id, _)| !tasks.contains_key(**id)) {
         if desired.complete && can_act(observed, id, now, &mut plan) {
             let next = if desired.items.ended.contains_key(*id) {
@@ -229,7 +227,7 @@ fn next_removal_step(task_id: &str, containers: &[&Container]) -> Option<Action>
     })
 }
 
-/// Stops a container of a task in the history. The container itself stays until the managers forget the task.
+/// Stops the running container of a task that is now in the task history. The container is not removed until the managers forget the task.
 fn stop_running_container(task_id: &str, containers: &[&Container]) -> Option<Action> {
     let running = containers
         .iter()
@@ -271,7 +269,7 @@ fn plan_task(
     }
 }
 
-/// Collects the reports of one task. Its state only moves forward.
+/// Collects the reports of one task. The task's state only moves forward.
 struct StatusReporter<'a> {
     task: &'a TaskAssignment,
     node_id: &'a str,
@@ -454,7 +452,7 @@ fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, 
     }
 }
 
-/// The networks of the gateway change while it runs.
+/// Whether the task is the gateway, whose networks change while it runs.
 fn is_gateway(task: &TaskAssignment) -> bool {
     task.spec.container.image == gateway::IMAGE
 }

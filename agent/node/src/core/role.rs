@@ -22,7 +22,7 @@ pub struct RoleState {
     /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started
     /// again.
     pub stored_raft_id: Option<u64>,
-    /// Starting the manager has just failed, so another step may have to come first.
+    /// The last attempt to start the manager failed, so another step may be needed first.
     pub has_start_failed: bool,
     /// The manager stopped because disk writes failed, and the disk now has space again.
     pub needs_restart: bool,
@@ -30,7 +30,7 @@ pub struct RoleState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Get a new certificate, which carries the role and the roots.
+    /// Get a new certificate, which carries the role and the root CAs.
     Renew,
     /// Stop the manager, so that it restarts from its state on disk.
     Restart,

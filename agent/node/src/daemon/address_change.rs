@@ -1,6 +1,4 @@
-//! Switches this node to a new address after a change, for example by DHCP. This also works if the agent was
-//! off during the change. Sets how long the old address must be gone before the switch. `core/nic.rs` chooses
-//! the new address. A manager also tells the other managers its new address.
+//! Switches this node to a new address after a change, for example by DHCP. This also works if the agent was off during the change. Sets how long the old address must be gone before the switch. `core/nic.rs` chooses the new address. A manager also announces its new address to the other managers.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,7 +14,7 @@ use super::{Daemon, State, restart};
 /// Debounces netlink notifications, which come in bursts. An address must also be gone this long before the
 /// switch.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
-/// Fallback in case a notification is missed.
+/// The addresses are also polled at this interval, in case a notification is missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Records which interfaces have this node's addresses, and restarts the membership when an address changes.

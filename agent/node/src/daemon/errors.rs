@@ -12,7 +12,7 @@ pub fn error(status: u16, message: impl Into<String>) -> ApiError {
     }
 }
 
-/// Texts: moby daemon/cluster/errors.go.
+/// The error texts come from moby daemon/cluster/errors.go.
 pub fn not_in_a_swarm() -> ApiError {
     error(503, "This node is not part of a swarm")
 }

@@ -17,7 +17,7 @@ use crate::member::StartParams;
 use crate::state::MemberChannels;
 
 impl Daemon {
-    /// Containers and forwarding keep running meanwhile. On error, the stored membership is resumed.
+    /// Restarts this node as the only manager. Containers and forwarding keep running meanwhile. On error, the stored membership is resumed.
     pub(super) async fn force_new_cluster(
         &self,
         request: InitRequest,
@@ -90,7 +90,7 @@ impl Daemon {
         // The cached assignments may come from a swarm that continued without this manager. The node would
         // then distrust its own manager.
         start.managers.roster = roster;
-        // If the assignment cache was lost, it does not have the address.
+        // The address is set explicitly, because the assignment cache may have been lost.
         start.data_path_address = own.data_path.to_string();
         Ok(start)
     }

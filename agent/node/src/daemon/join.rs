@@ -25,8 +25,7 @@ use crate::io::{local_networks, nat};
 use crate::member::StartParams;
 use crate::state::AgentContext;
 
-/// After this time, Docker responds and continues in the background (moby daemon/cluster:
-/// swarmConnectTimeout).
+/// After this time, Docker responds to the client and continues the join in the background (moby daemon/cluster: swarmConnectTimeout).
 const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where this node listens and how others reach it.
@@ -330,7 +329,7 @@ async fn joining_addresses(request: &JoinRequest) -> Result<Addresses, ApiError>
 /// Describes this node with the Engine's info. If the Engine is down, uses only the host's data, and the
 /// session sends the rest later.
 pub(super) async fn describe(context: &AgentContext) -> NodeDescription {
-    // The first subnets are chosen before there is a session.
+    // The local networks are read here, because the first subnets are chosen before there is a session.
     let local_networks = local_networks::read().await.unwrap_or_else(|failure| {
         tracing::warn!(error = %chain(&failure), "read the networks of this node");
         Vec::new()

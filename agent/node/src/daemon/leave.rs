@@ -1,6 +1,4 @@
-//! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and
-//! deletes the node's files. `leave_notification.rs` tells the managers. `agent/network/src/remove.rs`
-//! removes firewall rules, interfaces and networks.
+//! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and deletes the node's files. `leave_notification.rs` notifies the managers. `agent/network/src/remove.rs` removes firewall rules, interfaces and networks.
 
 use std::path::Path;
 use std::time::Duration;
@@ -71,7 +69,7 @@ impl Daemon {
         memory::trim();
         let Err(advice) = notified else { return left };
         tracing::warn!("{advice}");
-        // The docker command prints nothing but errors.
+        // The advice is returned as an error, because the docker command prints only errors.
         Err(match left {
             Ok(()) => error(500, advice),
             Err(failure) => error(500, format!("{failure}. Also, {advice}")),
@@ -95,7 +93,7 @@ impl Daemon {
         self.finish_leave(errors, removed)
     }
 
-    /// Returns the errors as texts.
+    /// Removes the files of all tasks. Returns the errors as texts.
     fn clear_task_files(&self) -> Vec<String> {
         let errors = in_place(|| self.context.files.clear());
         errors.iter().map(|e| chain(e)).collect()

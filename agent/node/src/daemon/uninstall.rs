@@ -28,7 +28,7 @@ use crate::state::MemberChannels;
 /// Directory of the saved program, which `packaging/scripts/postrm` runs. systemd creates `/var/lib/skep` on
 /// each host.
 const UNINSTALL_DIR: &str = "/var/lib/skep/uninstall";
-/// The managers are notified, but a purge does not block on them for longer than this.
+/// The max time that a purge waits while it notifies the managers.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Saves the program and its settings for a later purge, if this node is in a swarm or forwards ports. Runs

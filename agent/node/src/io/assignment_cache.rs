@@ -106,7 +106,7 @@ impl AssignmentCache {
     /// Replaces the file atomically: a crash leaves the old or the new assignments.
     ///
     /// # Errors
-    /// [`FileError`]; the old set stays.
+    /// When the file cannot be written. The old assignments then stay.
     pub fn store(&self, desired: &DesiredState) -> Result<(), FileError> {
         let record = Record {
             format: FORMAT_VERSION,

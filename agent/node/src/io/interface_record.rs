@@ -15,8 +15,7 @@ impl InterfaceFile {
         InterfaceFile(state_dir.join("cards.json"))
     }
 
-    /// Returns an empty record if the file cannot be read. An address change is then only followed once the
-    /// address has been recorded again.
+    /// Returns an empty record if the file cannot be read. In that case, the node can follow an address change only after the address has been recorded again.
     pub fn load(&self) -> NicsByAddress {
         match checksummed_file::read(&self.0) {
             Content::Intact(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
@@ -25,7 +24,7 @@ impl InterfaceFile {
     }
 
     /// # Errors
-    /// The old file stays.
+    /// When the file cannot be written. The old file then stays.
     pub fn store(&self, interfaces: &NicsByAddress) -> io::Result<()> {
         checksummed_file::write(&self.0, &serde_json::to_vec(interfaces)?, true)
     }

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::core::local_networks::local_networks;
 use crate::state::ConditionReporter;
 
-/// Changes come in bursts, most of them for containers.
+/// The pause between two reads of the routes. Changes come in bursts, and most of them concern containers.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the networks in CIDR notation, without the default route and Skep's own routes.

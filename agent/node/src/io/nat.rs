@@ -16,8 +16,7 @@ use skep_host::io::system::{self, SystemError};
 
 const FILE: &str = "nat.json";
 
-/// Returns `None` if the host has the data path address. As in Swarm, `--listen-addr` selects the local
-/// address.
+/// Detects NAT. Returns `None` if the host has the data path address. As in Swarm, `--listen-addr` selects the local address.
 ///
 /// # Errors
 /// When the host has no route to the data path address.
@@ -40,8 +39,7 @@ pub fn detect(own: &OwnAddresses) -> Result<Option<Nat>, SystemError> {
     }))
 }
 
-/// Like [`load`], but removes the record if an interface now has the public address. The address of a VPN
-/// that was down during the join is such a case.
+/// Like [`load`], but removes the record if an interface now has the public address. This happens with the address of a VPN that was down during the join.
 pub fn load_current(state_dir: &Path) -> Option<Nat> {
     let nat = load(state_dir)?;
     if !is_obsolete(nat) {
@@ -59,8 +57,7 @@ pub fn is_obsolete(nat: Nat) -> bool {
     system::interfaces().is_ok_and(|interfaces| is_local_address(nat.public, &interfaces))
 }
 
-/// A damaged file counts as missing. The network then stays down, and reports that no interface has the
-/// address.
+/// Reads the stored NAT record. A damaged file counts as missing. The network then stays down, and reports that no interface has the address.
 pub fn load(state_dir: &Path) -> Option<Nat> {
     let path = state_dir.join(FILE);
     let nat = match checksummed_file::read(&path) {

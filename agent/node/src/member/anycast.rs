@@ -19,7 +19,7 @@ use crate::core::condition::Component;
 use crate::state::{ConditionReporter, MemberChannels};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Most hosts have no anycast address.
+/// The poll interval while the host has no anycast address, as is true of most hosts.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The channels that this task uses.

@@ -1,5 +1,4 @@
-//! While no manager answers this node, the node looks for managers at new addresses. This file decides where
-//! the node looks, and how often.
+//! Searches for managers at new addresses while no manager responds to this node. This file decides where the node searches, and how often.
 //!
 //! A manager that has moved, or was restored on a new host, sends its probes from the new address. The
 //! manager's host name may also resolve to that address. The node accepts only a manager with a certificate
@@ -23,7 +22,7 @@ use tokio::time::sleep;
 use crate::state::{MemberChannels, SessionStatus, add_manager};
 
 const PROBE_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer than a normal leader change, so that one causes no DNS queries.
+/// This interval is longer than a normal leader change, so that a leader change causes no DNS queries.
 const DNS_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The channels that this task uses.
@@ -109,8 +108,7 @@ fn manager_names(channels: &Channels) -> Vec<String> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
-/// Uses a dedicated thread. The agent's shutdown would wait for a blocking task, and a DNS lookup may hang
-/// for long.
+/// Resolves host names on a dedicated thread. A DNS lookup may hang for a long time, and the agent's shutdown would wait for a blocking task.
 async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
     let (sender, resolved) = oneshot::channel::<Vec<IpAddr>>();
     let look_up = move || {
@@ -124,7 +122,7 @@ async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
     resolved.await.unwrap_or_default()
 }
 
-/// Tries the default port, and the ports that the managers had.
+/// Tries each host on the default port, and on the ports of the known managers.
 async fn try_hosts(channels: &Channels, hosts: Vec<IpAddr>) {
     let known = channels.managers.borrow().addresses.clone();
     let known: BTreeSet<SocketAddr> = known.iter().filter_map(|text| text.parse().ok()).collect();

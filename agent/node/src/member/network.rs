@@ -42,7 +42,7 @@ impl Channels {
     }
 }
 
-/// Runs until it is dropped. `is_new`: the node has just joined.
+/// Runs until it is dropped. `is_new` means that the node has just joined.
 pub async fn run(context: AgentContext, channels: Channels, is_new: bool) {
     let feed = watch::Sender::new(DesiredNetworkState::default());
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));

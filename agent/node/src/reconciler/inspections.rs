@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::call_limiter::CallLimiter;
 
 const MAX_CONCURRENT: usize = 8;
-/// An inspection that takes longer releases its permit.
+/// An inspection that takes longer than this releases its permit.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type InspectResult = Result<Option<Container>, EngineError>;
@@ -23,7 +23,7 @@ pub struct Inspection {
     pub task_id: String,
     /// The container's newest entry in the Engine's list, if a listing triggered the inspection.
     pub row: Option<Container>,
-    /// `Ok(None)`: the container is gone.
+    /// `Ok(None)` means that the container is gone.
     pub result: InspectResult,
 }
 

@@ -18,7 +18,7 @@ pub const STAGING_DIR_PREFIX: &str = ".skep-renamed";
 pub struct TreeDiff<'a> {
     /// The changes for the target, in order.
     pub changes: Vec<(Vec<u8>, Body)>,
-    /// For each file of the replica, the first name and the entry of its source file.
+    /// For each file of the replica: the first path of its source file, and that file's entry.
     pub sources: Vec<(&'a [u8], &'a Entry)>,
 }
 
@@ -58,8 +58,7 @@ pub fn sync_tree<'a>(replica: &mut Replica, tree: &'a Tree) -> TreeDiff<'a> {
 
 type Names = BTreeMap<Vec<u8>, usize>;
 
-/// Matches each file of the replica to a source file: preferably the file that it was copied from, or else a
-/// file with one of its names. Directories cannot be hard-linked, so they match by name only.
+/// Matches each file of the replica to a source file. The file that it was copied from is preferred; the fallback is a file with the same path. Directories cannot be hard-linked, so they match by path only.
 fn match_files(replica: &Replica, names: &Names, sources: &[(&[u8], &Entry)]) -> Vec<Option<usize>> {
     let movable = replica
         .files

@@ -29,7 +29,7 @@ const MIN_VERSION: u16 = 1;
 const MAX_VERSION: u16 = 1;
 /// The max size of a frame, in bytes.
 pub const MAX_FRAME_BYTES: usize = 2 << 20;
-/// The max number of extended attributes of one file. The next constant limits their total size.
+/// The max number of extended attributes of one file. `MAX_XATTR_BYTES` limits their total size.
 pub const MAX_XATTRS: usize = 4096;
 pub const MAX_XATTR_BYTES: usize = 1 << 20;
 
@@ -155,7 +155,7 @@ pub struct Commit {
     /// The time by the source's clock, in nanoseconds since 1970.
     #[prost(int64, tag = "1")]
     pub at: i64,
-    /// For how many milliseconds the source's programs were frozen.
+    /// How long the source's programs were frozen, in milliseconds.
     #[prost(uint32, tag = "2")]
     pub pause_ms: u32,
 }
@@ -163,8 +163,7 @@ pub struct Commit {
 /// One entry in the target's file listing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ListEntry {
-    /// The file's number. Files are numbered from 0 in the order of their first names, and hard links share a
-    /// number.
+    /// The file's number. Files are numbered from 0 in the order in which they first appear in the listing. Hard links share a number.
     #[prost(uint64, tag = "1")]
     pub file: u64,
     #[prost(message, required, tag = "2")]

@@ -23,7 +23,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The capacity of each queue, in frames.
 const QUEUE_CAPACITY: usize = 16;
 const BUFFER_SIZE: usize = 64 << 10;
-/// The max number of bytes that [`Connection::hold`] buffers in memory.
+/// The max number of bytes that [`Connection::cork`] buffers in memory.
 const MAX_CORKED_BYTES: usize = 256 << 20;
 
 type IncomingMessage = (Vec<u8>, Body);
@@ -133,7 +133,7 @@ pub struct Connection {
     incoming: Mutex<mpsc::Receiver<IncomingMessage>>,
     failure: watch::Receiver<Option<Error>>,
     sent: AtomicU64,
-    /// The frames that are buffered until [`Connection::release`], and their total size.
+    /// The frames that are buffered until [`Connection::uncork`], and their total size.
     corked: Mutex<Option<(Vec<Vec<u8>>, usize)>>,
 }
 

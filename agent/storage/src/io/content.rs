@@ -89,7 +89,7 @@ pub enum Chunk<'a> {
     Gone,
 }
 
-/// Runs the jobs and calls `visit` for each chunk, in any order. Stops at the first error.
+/// Runs the jobs and calls `on_chunk` for each chunk, in any order. Stops at the first error.
 ///
 /// The file size from the scan is used. A file that has shrunk since then is padded with zeros.
 pub fn read(

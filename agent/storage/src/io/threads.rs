@@ -12,7 +12,7 @@ pub fn max() -> usize {
 pub fn run(count: usize, work: impl Fn() + Sync) {
     thread::scope(|scope| {
         for _ in 1..count {
-            // If the host has no more threads, the running ones do all the work.
+            // If no more threads can be spawned, the running threads do all the work.
             let builder = thread::Builder::new().name("volume-read".into());
             if builder.spawn_scoped(scope, &work).is_err() {
                 break;

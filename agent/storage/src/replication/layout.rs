@@ -24,7 +24,7 @@ pub struct StandbyStatus {
     /// The newest recovery point. It is 0 until the first copy is complete.
     #[prost(int64, tag = "1")]
     pub at: i64,
-    /// The earliest recovery point with the same data as at `at`.
+    /// The earliest recovery point whose data is identical to that of the newest one.
     #[prost(int64, tag = "2")]
     pub changed_at: i64,
     /// The oldest recovery point of the history.

@@ -20,8 +20,7 @@ use crate::sender::PassStats;
 use crate::sender::driver::Driver;
 use crate::sender::pass::{Mode, Session, expect_response};
 
-/// Replicates directories to [`cork`](super::hold) on another node. It may be idle for any length of time
-/// between rounds.
+/// Replicates directories to [`run_standby`](super::run_standby) on another node. It may be idle for any length of time between rounds.
 ///
 /// A replicator cannot be used again after an error, or after one of its futures was dropped. It never
 /// modifies the directories.
@@ -66,8 +65,7 @@ impl Replicator {
     /// Captures the last changes. They form a recovery point if no program wrote meanwhile. Otherwise, the
     /// inner result is an error.
     ///
-    /// This reads the recently written data. If there is a lot of it and the file system supports reflinks,
-    /// it takes a reflink instead.
+    /// Reads the recently written data. If there is a lot of it and the file system supports reflinks, takes a reflink snapshot instead.
     pub async fn capture(&mut self) -> Result<Result<PassStats, Error>, Error> {
         let capture = |all: &mut SessionGroup, conn: &Connection| {
             conn.cork();

@@ -70,8 +70,7 @@ impl Process {
         }
     }
 
-    /// Sends a request. This also succeeds if the worker has exited, because [`Self::receive`] then returns
-    /// the cause.
+    /// Sends a request. Succeeds even if the worker has exited; [`Self::receive`] then returns the cause.
     pub async fn send(&mut self, request: impl Serialize) -> Result<(), Error> {
         match json_lines::write(&mut self.requests, &request).await {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Error::worker(error)),

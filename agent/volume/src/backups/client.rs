@@ -18,25 +18,25 @@ use tokio::time::timeout;
 use crate::error::VolumeError;
 use crate::process::volume_command;
 
-/// Max time without progress.
+/// The worker fails if it makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// The work of the backup process. The comment of each variant describes its response.
+/// An operation for the backup worker process.
 #[derive(Serialize, Deserialize)]
 pub enum Work {
-    /// Whether there is a repository.
+    /// Checks whether the repository exists.
     Exists,
-    /// The master key, and whether files may be removed. With a password, a missing repository is created.
+    /// Opens the repository. Returns the master key, and whether files may be removed. With a password, a missing repository is created.
     Connect { password: Option<String> },
-    /// An empty response.
+    /// Adds a password to the repository.
     AddPassword { password: String },
-    /// All backups.
+    /// Returns all backups.
     List,
-    /// The new backup.
+    /// Stores the directories, and returns the new backup.
     Save { backup: Backup, dirs: Vec<VolumeDir> },
-    /// An empty response.
+    /// Restores a backup into the directories.
     Fetch { id: String, dirs: Vec<VolumeDir> },
-    /// The number of backups that were removed, or `None` if the key may not remove files.
+    /// Removes old backups. Returns their number, or `None` if the key may not remove files.
     Prune {
         swarm: String,
         now: i64,
@@ -52,7 +52,7 @@ pub struct WorkRequest {
     pub work: Work,
 }
 
-/// Dropping the future kills the worker.
+/// Runs `work` in a worker process, and returns its response. Dropping the future kills the worker.
 pub async fn run_worker<T: DeserializeOwned>(
     repository: &RepositoryAssignment,
     work: Work,

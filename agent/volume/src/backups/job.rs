@@ -20,7 +20,7 @@ pub struct Job {
     pub freezer: Freezer,
     pub scratch: Scratch,
     pub item: watch::Receiver<VolumeJobAssignment>,
-    /// The managers get the newest value.
+    /// The job's status. Its newest value is sent to the managers.
     pub report: watch::Sender<ReportVolumeJob>,
 }
 
@@ -57,7 +57,7 @@ impl Job {
             .send_if_modified(|report| std::mem::replace(&mut report.status.done_bytes, bytes) != bytes);
     }
 
-    /// Works on the repository, and reports the progress.
+    /// Runs a repository operation in a worker, and reports the progress.
     pub async fn work<T: DeserializeOwned>(&self, work: Work) -> Result<T, VolumeError> {
         let repository = self
             .context

@@ -28,9 +28,9 @@ const SWAP_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The steps of a restore that change the node. Each is idempotent.
 #[async_trait]
 trait Steps: Sync {
-    /// Does nothing if an earlier attempt has fetched the data.
+    /// Fetches the data. Does nothing if an earlier attempt has already fetched it.
     async fn fetch(&self) -> Result<(), VolumeError>;
-    /// Returns the names under which the previous data is kept.
+    /// Swaps in the fetched data. Returns the names under which the previous data is retained.
     async fn swap(&self) -> Result<Vec<String>, VolumeError>;
     fn has_begun_swap(&self) -> Result<bool, VolumeError>;
 }

@@ -1,6 +1,4 @@
-//! Keeps a repository's files in an S3 bucket. Sets the timeouts and retries, and explains the server's
-//! errors. `rusty-s3` signs the requests. The bucket's name is a part of the path, which all servers
-//! understand.
+//! Stores a repository's files in an S3 bucket. Sets the timeouts and retries, and explains the server's errors. `rusty-s3` signs the requests. Requests use path-style URLs, which all servers support.
 
 mod credentials;
 #[cfg(test)]
@@ -32,16 +30,16 @@ use self::credentials::Provider;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_BYTES_PER_SECOND: u64 = 100_000;
 const RETRY_DELAYS_S: [u64; 3] = [1, 3, 6];
-/// S3 tolerates the same clock skew.
+/// How long a signature is valid, in seconds. This equals the clock skew that S3 tolerates.
 const SIGNATURE_LIFETIME_S: u64 = 15 * 60;
-/// Files that are read whole are indexes, snapshots and keys.
+/// The max size of a response body. Only indexes, snapshots and keys are read in a single request.
 const MAX_RESPONSE_BYTES: usize = 1 << 30;
 const TYPICAL_RESPONSE_BYTES: u64 = 8 << 20;
 
 pub struct S3 {
     item: RepositoryAssignment,
     bucket: Bucket,
-    /// Empty, or with a slash at the end.
+    /// The key prefix. It is empty or ends with a slash.
     prefix: String,
     credentials: Provider,
     client: Client,
@@ -51,7 +49,7 @@ pub struct S3 {
 struct Request<'a> {
     method: Method,
     url: Url,
-    /// Sorted by name.
+    /// The query parameters, sorted by name.
     query: Vec<(&'a str, &'a str)>,
     range: Option<Range<u64>>,
     body: Bytes,
@@ -82,7 +80,7 @@ struct ErrorResponse {
 }
 
 impl ErrorResponse {
-    /// Proxies send errors that are not XML. These have neither a code nor a message.
+    /// Parses an error body. A body that is not XML, such as a proxy's, yields neither a code nor a message.
     fn parse(body: &[u8]) -> ErrorResponse {
         quick_xml::de::from_reader(body).unwrap_or_default()
     }
@@ -155,7 +153,7 @@ impl S3 {
     fn send_with_retry(&self, request: &Request) -> Result<(StatusCode, Bytes), String> {
         let is_transient =
             |status: &StatusCode| status.is_server_error() || [408, 429].contains(&status.as_u16());
-        // `Err` asks for a retry, and holds the result in case this attempt was the last.
+        // `Err` triggers a retry. It holds the result, which is returned if this was the last attempt.
         let attempt = || match self.runtime.block_on(self.send(request)) {
             Ok(response) if !is_transient(&response.0) => Ok(response),
             failure => Err(failure),
@@ -240,7 +238,7 @@ impl S3 {
         format!("cannot {action} in {}: {reason} ({code})", self.item.location)
     }
 
-    /// `None`: the key may not delete.
+    /// Deletes an object. Returns `None` if the key has no permission to delete.
     fn delete(&self, name: &str) -> Result<Option<()>, String> {
         match self.send_with_retry(&self.request(Method::Delete, name))? {
             (status, _) if status.is_success() || status == StatusCode::NOT_FOUND => Ok(Some(())),

@@ -26,7 +26,7 @@ use crate::process::TRANSFER;
 
 /// The default of the label `skep.volume.pause`.
 const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(10);
-/// A health check never lowers the limit below this.
+/// The lower bound for a freeze limit that is derived from a health check.
 const MIN_PAUSE_LIMIT: Duration = Duration::from_secs(1);
 const DUMP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The copy is retried if a process that is not frozen writes during the last pass, such as a task that has

@@ -35,7 +35,7 @@ impl Scratch {
         Scratch::named(state_dir, format!("{JOB_PREFIX}{id}"))
     }
 
-    /// For a backup that is restored before a task starts.
+    /// The scratch area for a backup that is restored before a task starts.
     pub fn for_volume(state_dir: &Path, volume: &str) -> Scratch {
         let hash = hex::encode(&digest(volume)[..16]);
         Scratch::named(state_dir, format!("{VOLUME_PREFIX}{hash}"))
@@ -63,7 +63,7 @@ impl Scratch {
         Ok(manifests.iter().flatten().filter_map(id).collect())
     }
 
-    /// Unique per job and per volume.
+    /// The name of the scratch area. It is unique per job and per volume.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -115,7 +115,7 @@ impl Scratch {
         in_place(|| volumes.iter().zip(all_paths).map(make).collect())
     }
 
-    /// Keeps the manifest.
+    /// Removes the scratch directories, but keeps the manifest.
     pub async fn remove_dirs(&self) -> Result<(), VolumeError> {
         for VolumePaths { work, .. } in self.all_paths()? {
             blocking(move || disk::remove_dir_all(&work).on_file("remove", &work)).await?;

@@ -17,14 +17,16 @@ use tokio::time::timeout;
 use super::client::{Work, WorkRequest};
 use super::s3::S3;
 
-/// Each progress report becomes an entry in the Raft log.
+/// How often progress is reported. Each report becomes an entry in the Raft log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Runs the worker process.
+///
 /// # Errors
-/// This process was not started by the agent.
+/// Fails if this process was not started by the agent.
 pub async fn run() -> anyhow::Result<()> {
     serve(handle).await?;
-    // Returning would wait for work that cannot be cancelled.
+    // Exit directly, because returning would wait for work that cannot be cancelled.
     std::process::exit(0)
 }
 

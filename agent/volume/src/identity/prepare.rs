@@ -1,5 +1,4 @@
-//! Gives a task's volumes the data that the managers expect, before the task's container is created and
-//! before it starts. Also says when a task must wait for a restore. The reconciler calls both.
+//! Ensures that a task's volumes hold the data that the managers expect, before the task's container is created and before it starts. Also decides when a task must wait for a restore. The task reconciler calls both.
 //!
 //! Nothing is deleted: other data under a volume's name is retained. The work may be cancelled at any step,
 //! because its task is gone or the agent stops. The marker is written last, so the next attempt starts over.
@@ -31,7 +30,7 @@ use crate::local::paths::{RetainReason, rename};
 use crate::local::store::Store;
 use crate::local::verify::{inspect, mark};
 
-/// The pause after a download that failed. Each attempt may cost money.
+/// The delay before a failed download is retried. Each attempt may cost money.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -45,7 +44,7 @@ pub struct Preparer {
     download_ended: Notify,
 }
 
-/// Notifies when it is dropped, so also when its future is cancelled.
+/// Sends a notification when dropped, including when the enclosing future is cancelled.
 struct NotifyOnDrop<'a>(&'a Notify);
 
 impl Drop for NotifyOnDrop<'_> {
@@ -54,9 +53,7 @@ impl Drop for NotifyOnDrop<'_> {
     }
 }
 
-/// Returns why the task must not start now. The managers may assign a task just as a restore begins to swap
-/// its data. A job's task is not stopped for a swap. The swap waits for that task, so the task must not wait
-/// for the swap.
+/// Returns the reason why the task must wait for a restore, if any. The managers may assign a task just as a restore begins to swap its data. Tasks of job services never wait: the swap waits for them to finish instead of stopping them, so waiting would deadlock.
 pub fn blocking_restore(items: &Assignments, task_id: &str) -> Option<String> {
     let is_stopped = |task: &&TaskAssignment| task.desired_state != TaskState::Complete as i32;
     let mounts = &items.tasks.get(task_id).filter(is_stopped)?.spec.container.mounts;
@@ -89,7 +86,7 @@ impl Preparer {
         }
     }
 
-    /// Removes the work directories of cancelled downloads: at once, and after each download. Runs forever.
+    /// Removes the work directories of cancelled downloads, at startup and after each download. Runs forever.
     pub async fn sweep(&self) {
         loop {
             let warn = |error: &VolumeError| {
@@ -122,7 +119,7 @@ impl Preparer {
     /// Prepares the task's volumes. `mounts` are the task's mounts, with their templates expanded.
     ///
     /// # Errors
-    /// When the task must wait. The message is meant for users.
+    /// Fails if the task must wait. The message is meant for users.
     pub async fn prepare(&self, items: &Assignments, task_id: &str, mounts: &[Mount]) -> Result<(), String> {
         if let Some(reason) = blocking_restore(items, task_id) {
             return Err(reason);

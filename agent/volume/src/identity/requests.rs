@@ -36,8 +36,10 @@ pub struct ChooseRequest {
     pub choice: Choice,
 }
 
+/// Describes a volume and the data that the user can choose for it.
+///
 /// # Errors
-/// When the volume is not found. The message is meant for users.
+/// Fails if the volume is not found. The message is meant for users.
 pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow::Result<VolumeDescription> {
     let record = data_choice::find(state, reference).map_err(|text| anyhow!(text))?;
     let group = VolumeGroup::for_volume(state, record);
@@ -65,8 +67,10 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
     })
 }
 
+/// Returns the change that applies the user's choice.
+///
 /// # Errors
-/// When the volume is not found or has changed, or the choice is invalid. The message is meant for users.
+/// Fails if the volume is not found or has changed, or if the choice is invalid. The message is meant for users.
 pub fn choose(state: &ClusterState, request: ChooseRequest) -> anyhow::Result<Change> {
     let record = data_choice::find(state, &request.id).map_err(|text| anyhow!(text))?;
     ensure!(

@@ -1,6 +1,4 @@
-//! The files between the agent and the watchdog. The agent writes the config, and the watchdog writes which
-//! epochs it has armed. These two outlive a reboot. A watchdog may read the config of a newer agent, and then
-//! exits.
+//! The files that the agent and the watchdog share. The agent writes the config, and the watchdog writes the epochs that it has armed. Both files survive a reboot. A watchdog exits when it reads the config of a newer agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
@@ -38,7 +36,7 @@ pub struct LeaseConfig {
     pub folders: Vec<PathBuf>,
 }
 
-/// An epoch for each lease's id.
+/// Maps each lease's id to an epoch.
 pub type Epochs = BTreeMap<String, u64>;
 
 /// The watchdog's state, which the agent and the next watchdog read. A reboot removes the file.
@@ -47,7 +45,7 @@ pub type Epochs = BTreeMap<String, u64>;
 pub struct WatchdogState {
     /// The freezer files of each lease's containers.
     pub freezer_files: BTreeMap<String, Vec<PathBuf>>,
-    /// The freezer files that the watchdog has switched on.
+    /// The freezer files of the cgroups that the watchdog has frozen.
     pub frozen: BTreeSet<PathBuf>,
     /// The leases that are running out, or have run out.
     pub expiring: Epochs,
@@ -92,7 +90,7 @@ impl Files {
         read(&self.state)
     }
 
-    /// Does not fsync.
+    /// Writes the state without fsync.
     pub fn write_state(&self, state: &WatchdogState) -> Result<(), FileError> {
         let bytes = serde_json::to_vec(state).map_err(io::Error::other);
         bytes
@@ -123,7 +121,7 @@ pub fn read<T: DeserializeOwned + Default>(path: &Path) -> Result<T, FileError> 
         .on_file("read", path)
 }
 
-/// The file is on disk when this returns.
+/// Writes a JSON file atomically, and syncs it to disk.
 pub fn write(path: &Path, value: &impl Serialize) -> Result<(), FileError> {
     let bytes = serde_json::to_vec(value).map_err(io::Error::other);
     bytes

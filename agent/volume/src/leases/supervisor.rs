@@ -1,5 +1,4 @@
-//! Configures the watchdog, restarts it, and reports its state. The three loops are independent: a node that
-//! is cut off needs its watchdog most, and must not wait for Docker or a manager before it restarts it.
+//! Configures the watchdog, restarts it, and reports its state. The three loops are independent, because a partitioned node needs its watchdog most: a restart must not wait for Docker or a manager.
 
 use std::time::Duration;
 

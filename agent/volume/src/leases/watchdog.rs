@@ -1,6 +1,4 @@
-//! `skep volume watchdog`: the process that renews this node's leases, and freezes the tasks of a lease that
-//! has run out. It needs neither the agent nor a manager. It exits when no lease is left, and when a newer
-//! agent is to replace it.
+//! `skep volume watchdog`: the process that renews this node's leases, and freezes the tasks of an expired lease. It needs neither the agent nor a manager. It exits when no lease is left, or when a newer agent needs to replace it.
 //!
 //! Three loops run side by side, so that neither a slow disk nor a hanging Docker Engine delays a freeze.
 
@@ -42,9 +40,10 @@ struct Watchdog<'a, H> {
     freezer_files: RefCell<BTreeMap<String, Vec<PathBuf>>>,
 }
 
+/// Runs the watchdog process.
+///
 /// # Errors
-/// The watchdog cannot start. What an earlier watchdog has frozen stays frozen, and the agent starts another
-/// watchdog.
+/// Fails if the watchdog cannot start. Containers that an earlier watchdog has frozen stay frozen, and the agent starts another watchdog.
 pub async fn run(state_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
     let files = Files::new(state_dir, run_dir);
     let Some(_lock) = files.lock()? else { return Ok(()) };
@@ -143,7 +142,7 @@ impl<H: Host> Watchdog<'_, H> {
         }
     }
 
-    /// Ends when no lease is left.
+    /// Renews the leases and applies their verdicts. Returns when no lease is left.
     async fn enforce(&self, mut state: WatchdogState) -> anyhow::Result<()> {
         let mut ticks = interval(TICK_INTERVAL);
         let mut packet = [0; MAX_PACKET_BYTES];
@@ -258,7 +257,7 @@ fn log_error(error: &anyhow::Error) {
     log(format!("{error:#}"));
 }
 
-/// The watchdog shares the agent's journal. A journal that hangs or is gone must not stop the watchdog.
+/// Logs from a separate thread. The watchdog shares the agent's journal, and a journal that hangs or is gone must not stop the watchdog.
 fn log(text: String) {
     tokio::task::spawn_blocking(move || writeln!(std::io::stderr(), "skep volume watchdog: {text}"));
 }

@@ -60,7 +60,7 @@ pub async fn run(context: &NodeContext, votes: VoteFile) {
     }
 }
 
-/// Loads the stored votes first, because a witness must not respond without them.
+/// Runs the witness. Loads the stored votes first, because a witness must not respond without them.
 async fn serve(context: &NodeContext, votes: &VoteFile) -> anyhow::Result<()> {
     let path = votes.0.clone();
     let stored: Epochs = blocking(move || read(&path)).await?;
@@ -121,7 +121,7 @@ async fn serve_requests(
     }
 }
 
-/// Reports a vote only after it is stored. Otherwise the witness could grant the lease again after a restart.
+/// Casts, stores and reports votes. A vote is reported only after it is stored; otherwise the witness could grant the lease again after a restart.
 async fn vote<S, R>(
     desired: watch::Receiver<DesiredState>,
     mut stored: Epochs,

@@ -1,5 +1,4 @@
-//! Reads and writes the file beside a volume's data that says which volume and generation the data is. Every
-//! function here blocks.
+//! Reads and writes markers. A marker is a file beside a volume's data that records the volume's id and generation. Every function here blocks.
 //!
 //! A Docker volume has its marker beside `_data`, so Docker removes both together. A labelled directory has
 //! it in its parent.
@@ -34,10 +33,10 @@ fn path(volume: &str, live: &Path) -> PathBuf {
     }
 }
 
-/// `None` if there is no marker, or if it is damaged or belongs to another name.
+/// Reads the marker. Returns `None` if it is missing, is damaged, or belongs to another volume name.
 pub fn read(volume: &str, live: &Path) -> Result<Option<VolumeMarker>, FileError> {
     let path = path(volume, live);
-    // The parent of a labelled folder may belong to a user, who could put a FIFO there.
+    // The parent of a labelled directory may belong to a user, who could put a FIFO there.
     let opened = File::options()
         .read(true)
         .custom_flags(O_NOFOLLOW | O_NONBLOCK)
@@ -53,7 +52,7 @@ pub fn read(volume: &str, live: &Path) -> Result<Option<VolumeMarker>, FileError
     Ok(marker.filter(|marker| marker.name == volume))
 }
 
-/// The marker is on disk when this returns.
+/// Writes the marker, and syncs it to disk.
 pub fn write(marker: &VolumeMarker, live: &Path) -> Result<(), FileError> {
     let _writing = WRITE_LOCK.lock();
     let path = path(&marker.name, live);
@@ -65,7 +64,7 @@ pub fn remove(volume: &str, live: &Path) -> Result<(), FileError> {
     disk::remove(&path).on_file("remove", &path)
 }
 
-/// Lets [`list_all`] find the marker of a labelled folder.
+/// Registers a labelled directory, so that [`list_all`] finds its marker.
 pub fn index_dir(data_root: &Path, dir: &str) -> Result<(), FileError> {
     let _writing = WRITE_LOCK.lock();
     let hash = hex::encode(&digest(dir)[..16]);
@@ -76,8 +75,7 @@ pub fn index_dir(data_root: &Path, dir: &str) -> Result<(), FileError> {
         .on_file("write", &entry)
 }
 
-/// The markers of all volumes and labelled folders on this host whose data exists. Markers that cannot be
-/// read are left out.
+/// Returns the markers of all volumes and labelled directories on this host whose data exists. Unreadable markers are skipped.
 pub fn list_all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
     let list = |dir: PathBuf| {
         Ok(if_found(disk::list(&dir))
@@ -96,7 +94,7 @@ pub fn list_all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
     volumes.sort();
     let readable = volumes.iter().filter_map(|(name, live)| {
         let log = |error: &FileError| tracing::debug!(volume = name, error = %chain(error), "cannot read a volume's marker");
-        // The marker is read first, because the folder of an external volume may hang on a dead NFS server.
+        // The marker is read first, because the directory of an external volume may hang on a dead NFS server.
         read(name, live).inspect_err(log).ok()?.filter(|_| live.is_dir())
     });
     Ok(readable.collect())

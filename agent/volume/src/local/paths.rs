@@ -28,8 +28,7 @@ pub enum RetainReason {
 }
 
 impl RetainReason {
-    /// The name of the volume or folder that keeps the data, such as `db.moved-20261226-093000`. The time is
-    /// in UTC.
+    /// The name of the volume or directory that retains the data, such as `db.moved-20261226-093000`. The time is in UTC.
     pub fn name(self, volume: &str, item: &MoveAssignment) -> String {
         self.name_at(volume, item.created_at)
     }
@@ -49,9 +48,9 @@ impl RetainReason {
 
 #[derive(Clone, Debug)]
 pub struct VolumePaths {
-    /// The folder that containers mount.
+    /// The directory that containers mount.
     pub live: PathBuf,
-    /// Exists only on the target, and only during the move.
+    /// The work directory. It exists only on the target, and only during the move.
     pub work: PathBuf,
 }
 
@@ -89,13 +88,13 @@ pub fn exists(path: &Path) -> Result<bool, FileError> {
         .is_some())
 }
 
-/// Whether the folder exists and is not empty.
+/// Whether the directory exists and is not empty.
 pub fn has_data(dir: &Path) -> Result<bool, FileError> {
     let entries = if_found(fs::read_dir(dir)).on_file("list", dir)?;
     Ok(entries.is_some_and(|mut entries| entries.next().is_some()))
 }
 
-/// Fails unless `to` is missing or empty. The change is on disk when this returns.
+/// Renames a directory, and syncs the change to disk. Fails unless `to` is missing or empty.
 pub fn rename(from: &Path, to: &Path) -> Result<(), FileError> {
     disk::rename(from, to).on_file(&format!("rename {} to", from.display()), to)
 }
@@ -119,8 +118,7 @@ pub fn is_on_other_mount(dir: &Path, parent: &Path) -> Result<bool, skep_storage
     Ok(skep_storage::mount_id(nearest_existing(dir))? != skep_storage::mount_id(nearest_existing(parent))?)
 }
 
-/// The path to give to `skep-volume`, which refuses symbolic links. Only root can have put a link into the
-/// path of a Docker volume.
+/// Returns the path to pass to `skep-storage`, which rejects symbolic links. Links in the path of a Docker volume are resolved, because only root can have created them.
 pub fn transfer_path(volume: &str, dir: &Path) -> Result<PathBuf, FileError> {
     match is_dir(volume) {
         true => Ok(dir.to_path_buf()),
@@ -128,8 +126,7 @@ pub fn transfer_path(volume: &str, dir: &Path) -> Result<PathBuf, FileError> {
     }
 }
 
-/// The reason why a labelled directory must not be moved or replaced, worded to follow its path. `own` lists
-/// the directories of Docker and Skep.
+/// Returns the reason why a labelled directory must not be moved or replaced, as a phrase to append to its path. `reserved` lists the directories of Docker and Skep.
 pub fn failed_path_precondition(dir: &Path, own: &[&Path]) -> Result<Option<String>, FileError> {
     let existing = nearest_existing(dir);
     let real = if_found(fs::canonicalize(existing)).on_file("resolve", existing)?;

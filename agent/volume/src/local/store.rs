@@ -86,7 +86,7 @@ impl Store {
         }
     }
 
-    /// The reason why a move can neither read nor replace the volume, worded to follow the volume's name.
+    /// Returns the reason why a move can neither read nor replace the volume, as a phrase to append to the volume's name.
     pub async fn failed_precondition(
         &self,
         volume: &str,
@@ -180,7 +180,7 @@ impl Store {
         }
     }
 
-    /// Fails if any running container has mounted the folder.
+    /// Fails if any running container has mounted the directory.
     pub async fn ensure_unused(&self, volume: &str, live: &Path) -> Result<(), VolumeError> {
         match self.engine.mount_users(live).await?.first() {
             Some(mounter) => Err(VolumeError::permanent(format!(
@@ -191,7 +191,7 @@ impl Store {
         }
     }
 
-    /// The paths of those volumes of the move that exist on this node.
+    /// Returns the paths of the move's volumes that exist on this node.
     pub async fn all_paths<'a>(
         &self,
         item: &'a MoveAssignment,
@@ -228,7 +228,7 @@ impl Store {
             .unwrap_or_default();
         let paths = VolumePaths::new(live, &item.id, number);
         in_place(|| {
-            // Parents get the usual mode. Only root may enter the folders that `create_dir_all` creates.
+            // Parents get the default mode. Only root may enter the directories that `disk::create_dir_all` creates.
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
@@ -387,8 +387,7 @@ impl Store {
     }
 }
 
-/// Docker follows symbolic links in the source of a bind mount. So a link in the received data could give a
-/// task any folder of this host.
+/// Fails if a task's bind mount passes through a symbolic link in the received data. Docker follows such links, so they could give a task any directory of this host.
 fn ensure_no_symlink_mounts(
     item: &MoveAssignment,
     volume: &str,

@@ -15,7 +15,7 @@ use crate::error::VolumeError;
 use crate::local::paths::{exists, has_data};
 use crate::local::store::Store;
 
-/// The outer error comes from Docker, and the inner one from the disk.
+/// Reads a volume's state from disk. The outer error comes from Docker, and the inner one from the disk.
 pub async fn inspect(store: &Store, name: &str) -> Result<Result<DiskState, FileError>, VolumeError> {
     let Some(found) = store.find(name).await? else {
         return Ok(Ok(DiskState::default()));
@@ -59,8 +59,7 @@ pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError
 /// its assignment.
 ///
 /// # Errors
-/// The volume is missing, holds other data, or waits for an operator's decision. The message is shown to
-/// users.
+/// Fails if the volume is missing, holds other data, or waits for an operator's decision. The message is shown to users.
 pub async fn verify(
     store: &Store,
     context: &NodeContext,
@@ -85,7 +84,7 @@ pub async fn verify(
 /// Records in the marker that the volume's data is at least as new as backup `number`.
 ///
 /// # Errors
-/// The data on disk no longer matches `item`.
+/// Fails if the data on disk no longer matches the assignment.
 pub async fn record_backup(
     store: &Store,
     item: &VolumeAssignment,

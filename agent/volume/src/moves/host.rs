@@ -28,7 +28,7 @@ use crate::replication::store::StandbyStore;
 use crate::transport::connection::{self, Connection, Handshake};
 use crate::transport::listener::Listener;
 
-/// The longest time that a pull may make no progress.
+/// An image pull fails if it makes no progress for this long.
 const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Host {

@@ -14,12 +14,11 @@ use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, unt
 /// The maximum number of broken connections in one move. Without a limit, a bad network could keep the tasks
 /// stopped forever.
 pub const MAX_DISCONNECTS: usize = 10;
-/// The interval between passes until the leader stops the tasks. It may wait, for example, for a running job.
+/// The interval between passes until the leader stops the tasks. The leader may delay that, for example until a running job ends.
 pub const PASS_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the target may take to confirm the last pass to the managers. A target that restarted just then
-/// needs another last pass.
+/// How long the target may take to confirm the last pass to the managers. If the target restarted at that moment, the last pass must be repeated.
 pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each progress report is an entry in the Raft log.
+/// How often progress is reported. Each report is an entry in the Raft log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The I/O operations of the source node.
@@ -29,13 +28,13 @@ pub trait Source: Sync {
     type Session: Send;
 
     async fn connect(&self) -> Result<Self::Session, VolumeError>;
-    /// Makes passes until another one would not shorten the last pass.
+    /// Runs passes until another one would not shorten the final pass.
     async fn catch_up(&self, session: &mut Self::Session) -> Result<(), VolumeError>;
     /// Waits until a connection breaks.
     async fn wait_disconnected(&self, session: &mut Self::Session) -> VolumeError;
     /// Makes the last pass. Fails if a container still uses a volume.
     async fn finish(&self, session: Self::Session) -> Result<(), VolumeError>;
-    /// Returns the names under which the data is retained. Idempotent.
+    /// Renames the source's data, and returns the names under which it is retained. Idempotent.
     async fn retain_data(&self) -> Result<Vec<String>, VolumeError>;
     /// Writes the counters of the current session into `status`.
     fn update_progress(&self, status: &mut MoveStatus);
@@ -102,7 +101,7 @@ async fn send(
     )))
 }
 
-/// Returns `None` if the target already has all data.
+/// Connects to the target, with retries. Returns `None` if the target already has all data.
 async fn connect<S: Source>(
     host: &S,
     item: &watch::Receiver<MoveAssignment>,

@@ -25,9 +25,9 @@ pub trait Target: Sync {
     /// Returns the TCP port, and the connections with their volume indexes. Listening ends when the receiver
     /// is dropped.
     async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Self::Connection)>);
-    /// Succeeds only after the source's last pass, with the data on disk.
+    /// Receives one volume. Succeeds only after the source's last pass, with the data on disk.
     async fn receive(&self, connection: Self::Connection) -> Result<(), VolumeError>;
-    /// For a failover: takes the data from this node's standby instead. Idempotent.
+    /// Restores the data from this node's standby copy. A failover uses this instead of `receive`. Idempotent.
     async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError>;
     /// Records that everything was received, and installs the copies. Idempotent.
     async fn install(&self) -> Result<(), VolumeError>;

@@ -11,23 +11,23 @@ use skep_orchestrator::volume::replication::policy::{self, stall_reason};
 use skep_orchestrator::volume::replication::{failover, labels};
 use skep_orchestrator::volume_data::local;
 
-/// A replication request. The variants' comments name their responses.
+/// A replication request.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
-    /// [`Overview`].
+    /// Returns an [`Overview`].
     List,
     /// Sets the interval in nanoseconds; 0 turns replication off.
     SetInterval(Nanos),
     /// Sets the swarm's label `skep.volume.replication-nodes`.
     SetNodes(String),
-    /// A [`FailoverProposal`] for each group of volumes.
+    /// Returns a [`FailoverProposal`] for each group of volumes.
     ProposeFailover {
         volume: Option<String>,
         from: Option<String>,
     },
-    /// The ids of the moves.
+    /// Starts the confirmed failovers, and returns the ids of their moves.
     StartFailover(Vec<FailoverProposal>),
-    /// [`Nearest`], if the standby has a recovery point at or before `at`, and no backup can be closer.
+    /// Returns a [`NearestRecoveryPoint`] if the standby has a recovery point at or before `at`, and no backup can be closer.
     Nearest {
         node_id: String,
         volume: String,
@@ -77,7 +77,7 @@ pub struct NearestRecoveryPoint {
     /// The standby node uses its last recovery point at or before this one. It may have recovery points that
     /// the managers do not know yet.
     pub recovery_point: RecoveryPoint,
-    /// The last of these recovery points that the managers know.
+    /// The newest matching recovery point that the managers know of.
     pub known_at: Timestamp,
     pub standby: String,
     pub volumes: Vec<String>,
@@ -86,7 +86,7 @@ pub struct NearestRecoveryPoint {
 /// Returns the response, and the change that must be committed before the response is valid.
 ///
 /// # Errors
-/// When the request is invalid. The message is meant for users.
+/// Fails if the request is invalid. The message is meant for users.
 pub fn handle_request(state: &ClusterState, request: Request) -> anyhow::Result<(Value, Option<Change>)> {
     Ok(match request {
         Request::List => (json!(list(state)), None),

@@ -78,7 +78,7 @@ impl RoundRunner {
             return Err(VolumeError::permanent(reason));
         }
         let freezer_files = freezer_files_of(&writers)?;
-        // A replicator cannot be cancelled, so the capture goes on after the containers were thawed.
+        // A replicator cannot be cancelled, so the capture continues even after the containers were thawed.
         let mut capture = std::pin::pin!(session.replicator.capture());
         let mut at = 0;
         let mut captured = None;
@@ -143,8 +143,7 @@ impl Source for RoundRunner {
         let port = item.port.unwrap_or(0);
         let mut is_relayed = false;
         let mut stream = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
-        // A replication keeps its connection for months, so a relayed one is dialed again. The direct attempt
-        // may have failed only because the standby node was still starting.
+        // A replication keeps its connection for months, so if it is relayed, try once more to connect directly. The first direct attempt may have failed only because the standby node was still starting.
         if std::mem::take(&mut is_relayed) {
             stream = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
         }

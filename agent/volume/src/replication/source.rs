@@ -1,7 +1,6 @@
 //! Decides when the source of a replication runs a round, and when it reconnects. It never gives up.
 //!
-//! Each connection begins by reading all data on both nodes, and each skipped round has frozen the task for
-//! nothing. So both are retried with a growing backoff.
+//! Each connection begins by reading all data on both nodes, and a skipped round freezes the task without any benefit. Both are costly, so both are retried with a growing backoff.
 
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ const MAX_BACKOFF_INTERVALS: u32 = 10;
 
 pub enum RoundOutcome {
     Done,
-    /// The standby node keeps its last recovery point. The text says why, for users.
+    /// The round created no recovery point, so the standby node keeps its previous one. Holds the reason, for users.
     Skipped(String),
 }
 
@@ -30,7 +29,7 @@ pub enum RoundOutcome {
 pub trait Source: Sync {
     type Session: Send;
 
-    /// Also returns whether the connection goes through a manager.
+    /// Connects to the standby node. Returns the session, and whether a manager relays the connection.
     async fn connect(&self) -> Result<(Self::Session, bool), VolumeError>;
     async fn run_round(&self, session: &mut Self::Session) -> Result<RoundOutcome, VolumeError>;
     /// Waits until the connection breaks.

@@ -16,7 +16,7 @@ use crate::error::{RETRY_TIMEOUT, VolumeError, until};
 use crate::process::TRANSFER;
 use crate::transport::listener::{AcceptedConnection, Listener};
 
-/// Each progress report of an initial sync is an entry in the Raft log.
+/// How often an initial sync reports its progress. Each report is an entry in the Raft log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(

@@ -105,7 +105,7 @@ impl StandbyStore {
         Ok(blocking(move || disk::remove_dir_all(&dir).on_file("remove", &dir)).await?)
     }
 
-    /// For a failover: puts a standby's newest recovery point where a move receives its volumes. Idempotent.
+    /// Restores a standby's newest recovery point into the move's incoming directories, for a failover. Idempotent.
     pub async fn unpack(&self, id: &str, item: &MoveAssignment) -> Result<(), VolumeError> {
         let dir = self.root().await?.join(id);
         let mut dirs = Vec::new();

@@ -18,21 +18,20 @@ use tokio::time::timeout;
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 
-/// How long the source waits for a direct TCP connection before it asks a manager.
+/// How long the source waits for a direct TCP connection before it requests a relay from a manager.
 const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The target creates the volume before it responds.
+/// How long the source waits for the response to its handshake. The target creates the volume before it responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_HANDSHAKE_BYTES: u32 = 1 << 20;
 
-/// The source's first message on a connection. The target responds with one byte, and then `skep-volume`
-/// takes over.
+/// The source's first message on a connection. The target responds with one byte, and then the `skep-storage` protocol begins.
 #[derive(Clone, PartialEq, Message)]
 pub struct Handshake {
     /// The id of the move or the replication.
     #[prost(string, tag = "1")]
     pub id: String,
-    /// A move has one connection for each volume. A replication has one for all, and names the first.
+    /// The volume's name. A move has one connection per volume. A replication has one connection for all volumes, and names the first one here.
     #[prost(string, tag = "2")]
     pub volume: String,
     /// The labels of the Docker volume.
@@ -41,13 +40,13 @@ pub struct Handshake {
     /// The host's user id for root in a container (`userns-remap`).
     #[prost(uint32, tag = "4")]
     pub root_uid: u32,
-    /// For replication: all of its volumes.
+    /// All volumes of a replication. Empty for a move.
     #[prost(message, repeated, tag = "5")]
     pub volumes: Vec<VolumeDescriptor>,
-    /// For replication: the source requests the volume back as it was at this recovery point.
+    /// If set, the source asks its standby node to send the volume back as it was at this recovery point.
     #[prost(int64, optional, tag = "6")]
     pub recovery_point: Option<i64>,
-    /// For replication: the disk space of all its volumes.
+    /// The total disk space of a replication's volumes, in bytes.
     #[prost(uint64, tag = "7")]
     pub bytes: u64,
 }
@@ -117,7 +116,7 @@ async fn tls_handshake(context: &NodeContext, peer: &MovePeer, stream: ByteStrea
     timeout(HANDSHAKE_TIMEOUT, connect_peer(stream, &identity, peer)).await?
 }
 
-/// A connection from the source, whose handshake has not been answered yet.
+/// A connection from the source. The target has not yet responded to its handshake.
 pub struct Connection {
     pub handshake: Handshake,
     stream: ByteStream,

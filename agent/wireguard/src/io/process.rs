@@ -45,7 +45,7 @@ pub enum ProcessError {
 /// is the control socket, through which the device gets its keys and peers.
 ///
 /// # Errors
-/// This function only ever returns with a [`ProcessError`].
+/// This function never returns `Ok`. The [`ProcessError`] says why it ended.
 pub async fn run(address: IpAddr, socket: &Path) -> Result<(), ProcessError> {
     let device = io::stdin().as_fd().try_clone_to_owned();
     let tun = device.and_then(Tun::new).map_err(ProcessError::Tun)?;

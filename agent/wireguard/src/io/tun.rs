@@ -53,7 +53,7 @@ pub struct Tun {
 }
 
 impl Tun {
-    /// Must be called within a tokio runtime.
+    /// Wraps an open TUN device. Must be called within a tokio runtime.
     ///
     /// # Errors
     /// Fails if the descriptor cannot be polled.

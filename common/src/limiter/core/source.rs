@@ -17,7 +17,7 @@ impl From<IpAddr> for Source {
 }
 
 impl fmt::Display for Source {
-    /// Writes the first address.
+    /// Formats the IPv4 address, or the first address of the IPv6 /64.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
     }

@@ -56,7 +56,7 @@ impl<T> Table<T> {
         }
     }
 
-    /// Lower limits apply only to new entries.
+    /// Changes the limits. Lower limits take effect only when new entries are inserted.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }

@@ -30,7 +30,7 @@ pub struct EndpointRequest {
 pub struct NewAttachment {
     pub request: EndpointRequest,
     pub id: String,
-    /// Without prefix lengths.
+    /// The assigned addresses, without prefix lengths.
     pub addresses: Addresses,
     pub engine_id: String,
     /// The name of both the overlay and its local network.
@@ -60,7 +60,7 @@ pub fn normalize_create_keys(body: &mut Value) {
         .for_each(normalize_endpoint_keys);
 }
 
-/// As [`normalize_create_keys`], for `/networks/{id}/connect`.
+/// Like [`normalize_create_keys`], but for the body of `/networks/{id}/connect`.
 pub fn normalize_connect_keys(body: &mut Value) {
     normalize_keys(Some(body), &["Container", "EndpointConfig"]);
     body.get_mut("EndpointConfig").map(normalize_endpoint_keys);
@@ -112,7 +112,7 @@ pub fn is_create_body(body: &Value) -> bool {
             .is_none_or(|all| all.values().all(is_endpoint))
 }
 
-/// As [`is_create_body`], for `/networks/{id}/connect`.
+/// Like [`is_create_body`], but for the body of `/networks/{id}/connect`.
 pub fn is_connect_body(body: &Value) -> bool {
     let name = &body["Container"];
     body.is_object() && (name.is_string() || name.is_null()) && is_endpoint(&body["EndpointConfig"])
@@ -240,7 +240,7 @@ pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Va
     rest
 }
 
-/// Replaces binds of Docker's socket with the one that the container should get. True if one was replaced.
+/// Replaces bind mounts of Docker's socket with the socket that the container should get. Returns whether any mount was replaced.
 pub fn redirect_socket(body: &mut Value, sockets: &Sockets) -> bool {
     let label = body["Labels"][docker_socket::LABEL].as_str().map(str::to_string);
     let replacement = |source: &str| sockets.replacement_for(source, label.as_deref());

@@ -50,7 +50,7 @@ pub struct SnapshotInput {
 /// Runtime status that is not part of the swarm's state.
 #[derive(Debug, Default, PartialEq)]
 pub struct RuntimeStatus {
-    /// As in `GET /skep/status`.
+    /// The swarm's health, as `GET /skep/status` reports it.
     pub health: String,
     pub findings: Vec<Finding>,
     /// The name of the active node of each floating IP.

@@ -20,7 +20,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// As in Docker, containers and volumes belong to one node.
+    /// The event's scope. As in Docker, containers and volumes are local to one node.
     fn scope(&self) -> &'static str {
         match self.kind {
             "container" | "volume" => "local",

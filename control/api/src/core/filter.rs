@@ -21,7 +21,7 @@ pub enum FilterError {
 }
 
 impl Filters {
-    /// Parses the query value. Rejects keys that are not in `known`.
+    /// Parses the query value. Rejects keys that are not in `allowed_keys`.
     pub fn parse(text: &str, known: &[&str]) -> Result<Filters, FilterError> {
         let filters = Filters::parse_any(text)?;
         match filters.0.keys().find(|key| !known.contains(&key.as_str())) {

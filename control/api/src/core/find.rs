@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, Records, task_name};
 
-/// The messages are those of moby daemon/cluster/helpers.go.
+/// A failed lookup. The messages are those of moby daemon/cluster/helpers.go.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FindError {
     #[error("{kind} {reference} not found")]

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::daemon::HostPort;
 
-/// `container` is the response to an inspect request, or an element of the list of containers.
+/// Adds the published ports to `container`, which is an inspect response or an element of the container list.
 pub fn add_published(container: &mut Value, by_endpoint: &BTreeMap<String, Vec<HostPort>>) {
     let endpoints = container["NetworkSettings"]["Networks"]
         .as_object()

@@ -12,15 +12,13 @@ use super::time::parse_timestamp;
 const HEADER_SIZE: usize = 8;
 pub const STDOUT: u8 = 1;
 pub const STDERR: u8 = 2;
-/// The stream of server errors. A client exits with such a message as its error.
+/// The stream id for server errors. A client that receives such a frame exits with its message as the error.
 pub const SYSTEM_ERROR: u8 = 3;
-/// The Engine splits longer lines, and each part has its own timestamp and details (moby
-/// daemon/logger/copier.go).
+/// The Engine splits lines longer than this, and each part has its own timestamp and details (moby daemon/logger/copier.go).
 const MAX_LINE_SIZE: usize = 16 << 10;
-/// The max size of an incomplete line. A worker could announce a frame of 4 GiB.
+/// The max size of a buffered incomplete line. Without a limit, a worker could announce a frame of 4 GiB.
 const MAX_BUFFERED: usize = 4 << 20;
-/// A larger backward step in timestamps, in nanoseconds, means that the clock was set rather than that two
-/// streams raced.
+/// The max backward step in timestamps, in nanoseconds, that a race between two streams can explain. A larger step means that the clock was set back.
 const MAX_REORDERING: Timestamp = 1_000_000_000;
 
 /// The `key=value` pairs that identify the task on each line.
@@ -35,8 +33,7 @@ pub fn details(task: &Task) -> Vec<String> {
 /// The format of one task's log lines.
 #[derive(Clone, Debug)]
 pub struct LogFormat {
-    /// Empty if the client requested no details. Otherwise each line from the Engine starts with its own
-    /// details, which may be empty.
+    /// The task's details, or empty if the client requested none. If there are any, each line from the Engine also starts with the Engine's own details, which may be empty.
     pub details: Vec<String>,
     /// The Engine's lines start with a timestamp.
     pub engine_timestamps: bool,
@@ -70,7 +67,7 @@ struct Cursor {
     at: Option<Timestamp>,
     /// The number of lines read with that timestamp.
     lines: usize,
-    /// How many of them the Engine is about to repeat.
+    /// How many of those lines the Engine is about to repeat.
     repeated: usize,
 }
 

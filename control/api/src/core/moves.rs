@@ -26,7 +26,7 @@ pub struct ProposedMove {
     pub volumes: Vec<String>,
     pub to: String,
     pub to_id: String,
-    /// `None`: measuring took too long.
+    /// The total size of the volumes, or `None` if measuring took too long.
     pub bytes: Option<u64>,
     /// The bytes that are left on the target after this move and the earlier ones.
     pub free_after: u64,
@@ -59,11 +59,11 @@ impl Target<'_> {
 
 /// The user's selection of volumes and target.
 pub struct MoveSelection<'a> {
-    /// The volumes to move. Those that are linked to them move, too.
+    /// The volumes to move. Volumes that are linked to them move, too.
     pub seeds: &'a [String],
     /// The id of the target, if the user chose one.
     pub to: Option<&'a str>,
-    /// The user has named the volume.
+    /// Whether the user named the volume explicitly.
     pub is_named: bool,
 }
 
@@ -149,7 +149,7 @@ fn choose_target(
     placed: &[(MoveGroup, String)],
     targets: &mut [Target],
 ) -> Result<ProposedMove, String> {
-    // Volumes without a service may belong to a stack that comes back, so they stay together.
+    // Volumes without a service may belong to a stack that will be deployed again, so they all go to the same target.
     let idle = placed.iter().find(|(other, _)| other.services().is_empty());
     let idle = idle
         .filter(|_| group.services().is_empty())

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-/// Unchanged objects are shared between consecutive sets.
+/// JSON texts by object id. Unchanged objects are shared between consecutive sets.
 pub type Objects = BTreeMap<String, Arc<str>>;
 
 /// Encodes `value`. Reuses `old` if the text is the same.

@@ -16,7 +16,7 @@ impl Query {
         Query(pairs.collect())
     }
 
-    /// Empty if absent.
+    /// Returns the key's value, or an empty string if the key is absent.
     pub fn get(&self, key: &str) -> &str {
         self.0
             .iter()

@@ -9,8 +9,7 @@ use skep_orchestrator::state::{ClusterState, is_wanted};
 
 use super::event::Event;
 
-/// The id length that `docker ps` shows. A shorter hex string, such as `cafe`, could be the name of a
-/// container that scripts stop on every host.
+/// The length of the ids that `docker ps` shows. Shorter hex strings, such as `cafe`, do not count as ids: they could be the name of a container that a script stops on every host.
 const SHORT_ID_LEN: usize = 12;
 /// The length of task and node ids.
 const SWARM_ID_LEN: usize = 25;
@@ -65,7 +64,7 @@ pub fn find_task<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc
 /// service, picks a running task, preferably on this node.
 ///
 /// # Errors
-/// There is no such running task. The message is shown to users.
+/// Fails if there is no such running task. The message is shown to users.
 pub fn forward_target<'a>(
     state: &'a ClusterState,
     reference: &str,
@@ -133,7 +132,7 @@ pub fn is_node_request(method: &str, path: &[&str]) -> bool {
     )
 }
 
-/// The error message for any other request.
+/// The error message for a request that [`is_allowed`] rejects.
 pub fn rejection_message(method: &str, task: &str, node: &str) -> String {
     let reason = match method {
         "DELETE" => {
@@ -155,7 +154,7 @@ pub struct Access {
     pub from: String,
     /// The uid of the requesting user, if known.
     pub uid: Option<u32>,
-    /// Last part of the request's path.
+    /// The last segment of the request's path.
     pub request: String,
     /// The command to run, or empty.
     pub command: String,

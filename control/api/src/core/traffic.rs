@@ -14,7 +14,7 @@ const MAX_EDGES: usize = 2000;
 /// A pair is removed after this many ticks without a packet, so that pairs with occasional traffic do not
 /// flicker.
 const MAX_IDLE_TICKS: u32 = 3;
-/// Significant bits of reported values: steps of about a tenth.
+/// The significant bits of reported values. Consecutive values differ by about a tenth.
 const SIGNIFICANT_BITS: u32 = 3;
 
 /// The traffic between pairs of services in the last few seconds.
@@ -116,8 +116,7 @@ pub fn delta_event(old: &Objects, new: &Objects) -> Option<String> {
     has_changed.then_some(text)
 }
 
-/// Both nodes see a packet between them, so it counts only on the source node. External packets count on the
-/// destination node.
+/// Whether this report of a flow counts. Both nodes see a packet between them, so it counts only on the source node. External packets count on the destination node.
 fn should_count(flow: &Flow) -> bool {
     let mut ends = [&flow.from.node, &flow.to.node].into_iter();
     let counting_node = ends.find(|node| !node.is_empty());

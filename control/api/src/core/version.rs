@@ -10,7 +10,7 @@ pub const MAX_VERSION: ApiVersion = ApiVersion::v1(53);
 /// The lowest version to advertise. The docker CLI 29.0 to 29.2 rejects servers that advertise less.
 pub const MIN_ADVERTISED_VERSION: ApiVersion = ApiVersion::v1(44);
 
-/// `major.minor`.
+/// An API version of the form `major.minor`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ApiVersion {
     pub major: u32,

@@ -1,5 +1,4 @@
-//! Keeps the swarm's recent events for `docker events --since`, and hands new events to all clients that
-//! listen.
+//! Keeps the swarm's recent events for `docker events --since`, and broadcasts new events to all subscribers.
 
 use std::collections::VecDeque;
 
@@ -9,7 +8,7 @@ use tokio::sync::broadcast;
 
 use crate::core::event::Event;
 
-/// Events kept for `since`; as many as moby keeps.
+/// The number of events that are kept for `--since`. moby keeps the same number.
 pub(super) const HISTORY: usize = 256;
 
 /// The time range that a client requested.

@@ -22,7 +22,7 @@ pub type RefusedFlag = Arc<AtomicBool>;
 pub struct Lingering<S> {
     stream: S,
     refused: RefusedFlag,
-    /// Starts when the write half is shut down.
+    /// The end of the linger period. It is set when the write half is shut down.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 

@@ -109,7 +109,7 @@ impl LogCollector {
         Ok(())
     }
 
-    /// `timed`: timestamps were requested from the Engine.
+    /// Builds the format of a task's log lines. `engine_timestamps` says whether timestamps were requested from the Engine.
     pub(super) fn log_format(&self, task: &Task, timed: bool) -> LogFormat {
         LogFormat {
             details: if self.details { details(task) } else { Vec::new() },
@@ -119,8 +119,7 @@ impl LogCollector {
         }
     }
 
-    /// Sends a following client a notice that a log is missing. The other logs continue, so the notice cannot
-    /// wait for the end.
+    /// Notifies a `--follow` client that a log is missing. The other logs continue, so the notice cannot wait until the stream ends.
     pub(super) async fn report_missing(&self, task: &Task, error: &LogError) {
         let mut notice = Vec::new();
         let text = format!("{}\n", incomplete_warning(&[error.to_string()]));
@@ -149,7 +148,7 @@ impl LogCollector {
 
     async fn send(&self, bytes: Vec<u8>) {
         if !bytes.is_empty() && self.sender.send(Ok(Bytes::from(bytes))).await.is_err() {
-            // `run` ends at the same moment.
+            // The client has disconnected, which also ends `run`.
             tracing::debug!("the reader of a log went away");
         }
     }

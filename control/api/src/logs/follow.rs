@@ -30,12 +30,11 @@ enum Action {
     Wait,
     /// The task's node is down, and may come back.
     NodeDown,
-    /// Nothing more will come.
+    /// The log has ended for good.
     End,
 }
 
-/// Waits until the container has started, because before that the Engine ends the log at once. Gives up on
-/// the log of an ended task whose node is down.
+/// Decides what to do with a task's log. Reading waits until the container has started, because before that the Engine ends the log at once. The log of an ended task whose node is down is abandoned.
 fn next_action(state: &ClusterState, task: &Task) -> Action {
     let has_container = task.status.container.is_some();
     let is_over = has_ended(task);
@@ -62,8 +61,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// `is_old`: the task was running before the request. `tail` applies only to such tasks; newer ones are
-    /// read in full.
+    /// `was_running` says whether the task was running before the request. `tail` applies only to such tasks; the logs of newer tasks are read in full.
     fn new(collector: Arc<LogCollector>, task_id: String, is_old: bool) -> Follower {
         let mut query = collector.query.clone();
         query.set("timestamps", "1".to_string());
@@ -101,8 +99,7 @@ impl Follower {
         }
     }
 
-    /// Moves the query past the last stream. Returns whether that stream had lines or stayed open for a
-    /// while.
+    /// Updates the query so that the next stream resumes where the last one ended. Returns whether the last stream had lines or stayed open for a while.
     fn advance(&mut self) -> bool {
         let has_lasted = self
             .opened
@@ -140,7 +137,7 @@ impl Follower {
         }
     }
 
-    /// Waits until there is something to read; `None` when there never will be.
+    /// Waits until the task's log can be read. Returns `None` if it never will be.
     async fn wait_until_readable(&mut self) -> Option<Arc<Task>> {
         let mut states = self.collector.manager.state();
         loop {

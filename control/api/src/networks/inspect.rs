@@ -55,7 +55,7 @@ pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query
     response
 }
 
-/// First version with `Status`.
+/// The first API version whose inspect response has `Status`.
 const STATUS_SINCE: ApiVersion = ApiVersion::v1(52);
 
 /// The optional parts of an inspect response.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::daemon::ApiError;
 use crate::response::api_error;
 
-/// After this many newer execs, a client can no longer read the exit code of its own.
+/// The max number of remembered execs. Once an exec is evicted, its client can no longer read its exit code.
 const MAX_EXECS: usize = 5_000;
 
 #[derive(Default)]

@@ -1,6 +1,4 @@
-//! Checks the requests that a manager sends to this node. If the connection was opened for a container, the
-//! manager may ask only about that container and its execs. On any other connection, the manager may ask only
-//! about the node itself. Each request also appears in this node's `docker events`.
+//! Checks the requests that a manager sends to this node. If the connection was opened for a container, requests may only concern that container and its execs. On any other connection, they may only concern the node itself. Each request also appears in this node's `docker events`.
 
 use hyper::StatusCode;
 use skep_manager::{ByteStream, TunnelRequest};

@@ -1,5 +1,4 @@
-//! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Asks the Docker Engine of each node, with
-//! a timeout. `docker volume` covers only one node.
+//! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Queries the Docker Engine of each node, with a timeout. `docker volume` covers only one node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +26,7 @@ use crate::{Api, remote};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 64;
 
-/// `uid` is the requesting user's, if known.
+/// Handles a request under `/skep/volumes`. `uid` is the requesting user's id, if known.
 pub async fn handle(api: &Api, method: &Method, rest: &[&str], query: &Query, uid: Option<u32>) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let client = NodeClient { api, state: &state };

@@ -1,6 +1,4 @@
-//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free
-//! space, and stores the moves that the user has confirmed. From then on the leader's planner drives them.
-//! `core/moves.rs` builds the responses.
+//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Queries the nodes for sizes and free space, and stores the moves that the user has confirmed. From then on the leader's planner drives them. `core/moves.rs` builds the responses.
 
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
@@ -110,7 +108,7 @@ async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Propos
     Ok(moves::propose(&users, from, &inventory, &selection, targets))
 }
 
-/// The other nodes that respond.
+/// Returns the possible targets: all other ready nodes that respond with an inventory.
 async fn candidates<'a>(client: &NodeClient<'a>, from: &Node, names: &[String]) -> Vec<Target<'a>> {
     let others = client.state.ready_nodes().filter(|node| node.id != from.id);
     let requests = others.map(|node| async move {
@@ -125,7 +123,7 @@ async fn candidates<'a>(client: &NodeClient<'a>, from: &Node, names: &[String]) 
     responses.into_iter().flatten().collect()
 }
 
-/// The node where tasks use the volume; else the node to which it last moved; else the only node that has it.
+/// Finds the volume's node. Prefers the node where tasks use it, then the node to which it last moved, and then the only node that has it.
 async fn find_source_node<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&'a Node, ApiError> {
     let state: &'a ClusterState = client.state;
     let nodes = state.nodes.values().map(|node| &**node);

@@ -11,7 +11,7 @@ use crate::core::latest::Latest;
 use crate::core::load::Load;
 use crate::core::objects::Objects;
 
-/// The data sent to readers. All of them share each part.
+/// The data sent to readers. All readers share the same copy of each field.
 #[derive(Clone, Default)]
 pub(super) struct DashboardState {
     /// `None` until the first snapshot is built.

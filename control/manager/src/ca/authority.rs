@@ -14,7 +14,7 @@ use time::{Duration, OffsetDateTime};
 
 use super::subject::{SERIAL_NUMBER, key_digest, role_name, serial_number};
 
-/// swarmkit `DefaultNodeCertExpiration`: 90 days.
+/// The default lifetime of a node certificate: 90 days, like swarmkit's `DefaultNodeCertExpiration`.
 pub const DEFAULT_NODE_CERT_LIFETIME: Duration = Duration::days(90);
 
 /// How long the swarm's node certificates are valid.
@@ -67,14 +67,14 @@ impl SigningRequest {
         Ok(SigningRequest(request))
     }
 
-    /// SHA-256 of the public key, as in [`skep_swarm::model::CertClaims::key`].
+    /// The SHA-256 of the public key, as in [`skep_model::CertClaims::key`].
     pub fn key_digest(&self) -> Vec<u8> {
         key_digest(&self.0.public_key.subject_public_key_info())
     }
 }
 
 impl Authority {
-    /// A new self-signed root, ECDSA P-256.
+    /// Generates a self-signed root with an ECDSA P-256 key.
     pub fn generate() -> Result<Authority, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(AuthorityError::MakeRoot)?;
         let certificate = root_params()

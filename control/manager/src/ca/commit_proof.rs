@@ -24,7 +24,7 @@ pub fn prove(key: &[u8], index: u64) -> CommitProof {
     }
 }
 
-/// Verifies a proof. Also false for a proof from before the swarm was recreated from one manager's data.
+/// Verifies a proof. A proof from before the swarm was recreated from one manager's data is invalid.
 pub fn is_valid(key: &[u8], proof: &CommitProof) -> bool {
     verify(
         &Key::new(HMAC_SHA256, key),

@@ -18,11 +18,11 @@ use super::subject::parse_names;
 /// A node's certificate. Cheap to clone; the key is PEM text and is never logged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// CN of the certificate.
+    /// The certificate's common name (CN).
     pub node_id: String,
-    /// O of the certificate.
+    /// The certificate's organization (O).
     pub cluster_id: String,
-    /// OU of the certificate: `swarm-manager` or `swarm-worker`.
+    /// The certificate's organizational unit (OU): `swarm-manager` or `swarm-worker`.
     pub role: Role,
     /// The Raft id that the certificate names; 0 for a worker.
     pub raft_id: u64,
@@ -143,7 +143,7 @@ impl Identity {
     }
 }
 
-/// The names in the first certificate of a PEM text.
+/// Parses the claims of the first certificate in a PEM text.
 fn read_names(pem: &str) -> Option<CertClaims> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     parse_names(&der)
@@ -176,7 +176,7 @@ fn write(path: &Path, text: String) -> Result<(), IdentityError> {
     write_private(path, (text + &end).as_bytes())
 }
 
-/// `None`: there is no such file.
+/// Reads a file and verifies its checksum. Returns `None` if the file does not exist.
 fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     let Some(bytes) = if_found(disk::read(path)).on_file("read", path)? else {
         return Ok(None);

@@ -6,16 +6,16 @@ use ring::digest::{SHA256, digest};
 use skep_model::{CertClaims, LogPosition, Role, Subject};
 use x509_parser::x509::AttributeTypeAndValue;
 
-/// `serialNumber` of a subject (X.520).
+/// The OID of the subject attribute `serialNumber` (X.520).
 pub(super) const SERIAL_NUMBER: [u64; 4] = [2, 5, 4, 5];
 
-/// The value of the attribute `serialNumber`. `issued`: Unix seconds.
+/// Formats the value of the attribute `serialNumber`. `issued` is in Unix seconds.
 pub(super) fn serial_number(subject: &Subject, issued: i64) -> String {
     let LogPosition { generation, index } = subject.since;
     format!("{generation}.{index}.{}.{issued}", subject.raft_id)
 }
 
-/// OU of a certificate.
+/// The organizational unit (OU) for certificates with this role.
 pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Manager => "swarm-manager",

@@ -9,7 +9,7 @@ const DIGEST_LEN: usize = 50;
 const SECRET_LEN: usize = 25;
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// The message is Swarm's.
+/// A malformed join token. The message is Swarm's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid join token")]
 pub struct InvalidToken;
@@ -30,7 +30,7 @@ pub fn generate(root_pem: &str, random: [u8; 16]) -> String {
     )
 }
 
-/// Replaces the secret of a token, and keeps the digest of the root. `None`: `token` has no secret.
+/// Replaces the secret of a token, and keeps the digest of the root. Returns `None` if `token` has no secret.
 pub fn with_new_secret(token: &str, random: [u8; 16]) -> Option<String> {
     let (front, _) = token.rsplit_once('-')?;
     Some(format!("{front}-{}", base36(&random, SECRET_LEN)))

@@ -41,7 +41,7 @@ pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Opt
     })
 }
 
-/// The id and role of the awaited node whose token was presented; `None` for every other text.
+/// Returns the id and role of the awaited node whose token was presented, or `None` if the token belongs to no such node.
 pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(String, Role)> {
     let manager_token = &state.cluster.as_ref()?.manager_token;
     state.nodes.values().find_map(|node| {

@@ -12,12 +12,12 @@ const PREFIX: &str = "SWMKEY-1-";
 /// A domain separator for this use of the key.
 const DOMAIN: &[u8] = b"skep manager lock 1";
 
-/// The message is Swarm's.
+/// A malformed unlock key. The message is Swarm's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid key string")]
 pub struct InvalidKey;
 
-/// What `docker swarm unlock` asks for. Never logged.
+/// The key that `docker swarm unlock` prompts for. It is never logged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct UnlockKey(Zeroizing<Vec<u8>>);
 
@@ -32,7 +32,7 @@ impl UnlockKey {
         UnlockKey(Zeroizing::new(random.to_vec()))
     }
 
-    /// `SWMKEY-1-` and base 64 without padding.
+    /// Parses a key: `SWMKEY-1-`, followed by base64 without padding.
     pub fn parse(text: &str) -> Result<UnlockKey, InvalidKey> {
         let rest = text.strip_prefix(PREFIX).ok_or(InvalidKey)?;
         let bytes = STANDARD_NO_PAD.decode(rest).map_err(|_| InvalidKey)?;

@@ -17,7 +17,7 @@ use crate::rpc::wire::StateHash;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Hashes by index.
+/// State hashes by log index.
 type Hashes = BTreeMap<u64, Vec<u8>>;
 
 fn by_index(hashes: Vec<StateHash>) -> Hashes {

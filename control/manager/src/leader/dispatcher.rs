@@ -49,8 +49,7 @@ struct Inner {
     next_id: u64,
     heartbeat: Option<Duration>,
     sessions: BTreeMap<String, Session>,
-    /// The time of each node's last heartbeat or session start, including ended sessions. See also
-    /// [`Dispatcher::excuse`].
+    /// The time of each node's last heartbeat or session start, including ended sessions. See also [`Dispatcher::extend_heartbeat`].
     last_heartbeats: BTreeMap<String, Instant>,
     /// How far each node's clock was ahead of this manager's at its last heartbeat.
     clock_offsets: BTreeMap<String, Nanos>,
@@ -62,7 +61,7 @@ struct Session {
     source: Option<IpAddr>,
     /// The node's latest status.
     status: NodeStatus,
-    /// [`NodeStatus::peers_digest`] of the first greeting.
+    /// [`NodeStatus::peers_digest`] of the session's first status.
     peers_digest: Vec<u8>,
     messages: mpsc::Sender<ManagerMessage>,
     /// A separate queue, so that many requests never delay assignments.
@@ -78,8 +77,7 @@ pub struct OpenedSession {
     pub messages: mpsc::Receiver<ManagerMessage>,
     pub requests: mpsc::Receiver<ManagerMessage>,
     pub ended: CancellationToken,
-    /// The initial status, if the event queue was full. The caller must pass it to [`Dispatcher::hear`]
-    /// before the node's other messages.
+    /// The initial status, if the event queue was full. The caller must pass it to [`Dispatcher::handle_message`] before the node's other messages.
     pub pending_status: Option<NodeStatus>,
 }
 
@@ -101,7 +99,7 @@ pub struct ReportedState {
 
 /// A node's liveness, according to its heartbeats.
 pub struct NodeLiveness {
-    /// `None` if this leader has never heard from the node.
+    /// `None` if this leader has never received a message from the node.
     pub last_heartbeat: Option<Instant>,
     /// `None` while the node has no session.
     pub reported: Option<ReportedState>,
@@ -139,10 +137,10 @@ impl Dispatcher {
         }
     }
 
-    /// Opens a session, ending an older one of the same node; `None` while another manager leads.
+    /// Opens a session, and ends any older session of the same node. Returns `None` if this manager is not the leader.
     ///
     /// # Errors
-    /// Another machine has a session as this node.
+    /// Fails if another machine has a session as this node.
     pub fn open(
         &self,
         node_id: &str,
@@ -355,8 +353,7 @@ impl Dispatcher {
         self.inner.lock().clock_offsets.clone()
     }
 
-    /// For each node in session that has tested its network: the indexes of the nodes that it cannot reach,
-    /// or that cannot reach it.
+    /// For each connected node that has tested its network, returns the indexes of the nodes that it cannot reach or be reached from.
     pub fn unreachable_peers(&self) -> BTreeMap<String, BTreeSet<u32>> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
@@ -367,7 +364,7 @@ impl Dispatcher {
             .collect()
     }
 
-    /// For each node in session: the Raft index up to which its tables reflect the state.
+    /// For each connected node, returns the Raft index up to which its tables reflect the state.
     pub fn applied_indexes(&self) -> BTreeMap<String, u64> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
@@ -381,7 +378,7 @@ impl Inner {
     /// Sends a changed heartbeat period to all sessions. Nodes get the same grace period as after a leader
     /// change.
     fn set_heartbeat_period(&mut self, period: Duration) {
-        // A session that opened before the term's first round received the default.
+        // A session that opened before the term's first dispatch round received the default period.
         if self.heartbeat.replace(period).unwrap_or(DEFAULT_HEARTBEAT_PERIOD) == period {
             return;
         }

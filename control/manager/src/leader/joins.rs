@@ -35,7 +35,7 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum JoinStatus {
     Voter,
     CatchingUp,
-    /// This manager does not lead, or cannot commit now. The newcomer retries.
+    /// This manager is not the leader, or cannot commit right now. The newcomer retries.
     Undecided,
 }
 
@@ -181,7 +181,7 @@ impl Joins {
         Ok(JoinStatus::CatchingUp)
     }
 
-    /// A node may be demoted, or may leave, while it catches up.
+    /// Fails if the node was demoted or has left while it was catching up.
     fn check_still_manager(&self, requester: &Node) -> Result<(), MemberError> {
         let is_wanted = self.members.node(&requester.id).is_some_and(|node| {
             let stays = node.spec.role() == Role::Manager && !node.has_left;

@@ -19,7 +19,7 @@ use crate::raft::types::Member;
 /// How long a change may take to commit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The messages are Swarm's where Swarm has one.
+/// A failed membership change. The error messages match Swarm's where Swarm has an equivalent.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
     #[error("node {0} is not a manager of this swarm")]
@@ -59,7 +59,7 @@ pub struct Members {
     heartbeats: Arc<Heartbeats>,
     proposer: Arc<Proposer>,
     dispatcher: Arc<Dispatcher>,
-    /// One change of the Raft membership at a time.
+    /// Serializes changes of the Raft membership.
     changes: Mutex<()>,
 }
 
@@ -146,14 +146,14 @@ impl Members {
             if self.proposer.transfer_leadership().await {
                 return Err(MemberError::NotLeading);
             }
-            // The attempt took seconds.
+            // The transfer attempt took seconds, so check the quorum again.
             self.check_quorum_without(raft_id).await?;
         }
         self.change(ChangeMembers::RemoveVoters(BTreeSet::from([raft_id])))
             .await
     }
 
-    /// Fails for a voter. The caller holds the lock `changes`.
+    /// Removes a learner. Fails if the member is a voter. The caller holds the lock `changes`.
     pub(super) async fn remove_learner(&self, raft_id: u64) -> Result<(), MemberError> {
         if self.group.membership().get_node(&raft_id).is_none() {
             return Ok(());
@@ -207,13 +207,13 @@ impl Members {
         self.report(report).await
     }
 
-    /// Removes the record of a node that never took part. The node's next join has a new id.
+    /// Removes the record of a node that never completed its join. The node gets a new id at its next join.
     pub(super) async fn forget(&self, node_id: &str) -> Result<(), MemberError> {
         self.report_left(node_id).await?;
         self.remove_node(node_id).await
     }
 
-    /// Keeps an awaited node: its host may try again, and tasks wait for its volumes.
+    /// Removes a node, unless it was imported from Docker Swarm: the host of an imported node may retry its join, and tasks wait for its volumes.
     async fn remove_node(&self, node_id: &str) -> Result<(), MemberError> {
         if self
             .node(node_id)

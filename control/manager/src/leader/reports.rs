@@ -1,5 +1,4 @@
-//! Writes the nodes' reports to the Raft log in batches. A node reports the states of its tasks, its
-//! description and its condition. `swarm/src/core/apply/{task,node}.rs` decide what a report may change.
+//! Writes the nodes' reports to the Raft log in batches. A node reports the states of its tasks, its description and its condition. The state machine in `skep_orchestrator` decides what a report may change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use super::log::Log;
 use super::throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
-/// What is proposed for one node, in this order.
+/// The pending reports of one node. They are proposed in field order.
 #[derive(Default)]
 struct NodeBatch {
     /// Only the newest `NodeStatus` is proposed. All nodes wait for the batch, so no node may add more than

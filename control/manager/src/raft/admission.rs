@@ -34,7 +34,7 @@ const NOBODY: u64 = 0;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Pass,
-    /// The previous entry differs here, so the leader must back up.
+    /// This member's previous entry differs from the leader's, so the leader must retry from an earlier index.
     Conflict,
 }
 
@@ -57,7 +57,7 @@ pub fn stopped_status(error: impl std::error::Error) -> Status {
     Status::unavailable(format!("the Raft core does not run: {error}"))
 }
 
-/// Must be called before openraft gets an append. An error is the response to the leader.
+/// Checks an append. Must be called before openraft receives the append. An error is returned to the leader.
 pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admission, Status> {
     let vote = Vote::from(request.vote.unwrap_or_default());
     let confirmed = request.confirmed.map(LogId::from);
@@ -158,8 +158,7 @@ async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: 
     advance_term(group, term).await.map_err(stopped_status)
 }
 
-/// From now on, follows only leaders of `term` or later. What this member confirmed to earlier leaders then
-/// no longer counts, because the next leader probes its log again.
+/// Makes this member follow only leaders of `term` or later. Its confirmations to earlier leaders then no longer count, because the next leader probes its log again.
 async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     let vote = Vote::new(term, NOBODY);
     // A log id newer than any real one, so that this member grants its own request.

@@ -22,13 +22,13 @@ const MAX_BATCH_BYTES: usize = 256 << 10;
 /// Why a command has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteError {
-    /// This manager does not lead. The command is not applied.
+    /// This manager is not the leader. The command was not applied.
     NotLeader,
-    /// The Raft core has stopped. The command may be applied.
+    /// The Raft core has stopped. The command may or may not have been applied.
     Stopped,
 }
 
-/// What the batcher needs of the Raft core.
+/// The operations that the batcher needs from the Raft core.
 #[async_trait::async_trait]
 pub trait Core: Send + Sync + 'static {
     /// Commits and applies one entry.
@@ -70,7 +70,7 @@ struct Waiter {
 
 #[derive(Default)]
 struct Queue {
-    /// Grows only if all its callers still wait, so the callers bound its length.
+    /// Cancelled waiters are dropped before this queue grows, so the number of waiting callers bounds its length.
     waiting: VecDeque<Waiter>,
     /// Whether a task is writing the commands of this queue.
     is_served: bool,
@@ -120,7 +120,7 @@ impl<C: Core> Batcher<C> {
         }
     }
 
-    /// `None` if no command waits. The queue is then no longer served.
+    /// Takes the next batch from the queue. If the queue is empty, returns `None` and clears `is_served`.
     fn next_batch(&self) -> Option<Vec<Waiter>> {
         let mut queue = self.queue.lock();
         queue.waiting.retain(|waiter| !waiter.reply.is_closed());

@@ -26,7 +26,7 @@ impl ConfirmedEntries {
         }
     }
 
-    /// What the member confirmed to the leader of that term.
+    /// The last entry that the member confirmed to the leader of `term`.
     pub fn get(&self, raft_id: u64, term: u64) -> Option<LogId> {
         let last = self.last.lock();
         let (_, entry) = last.get(&raft_id).filter(|(entry_term, _)| *entry_term == term)?;

@@ -37,8 +37,7 @@ pub struct PreVoteResult {
     pub last_log_id: Option<LogId>,
 }
 
-/// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer
-/// than this member's. `own` counts toward that majority.
+/// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer than this member's. This member counts toward that majority.
 pub fn may_campaign(
     own: u64,
     own_last: Option<LogId>,
@@ -133,8 +132,7 @@ pub async fn run_elections(group: Arc<Group>) {
             continue;
         }
         if metrics.state.is_leader() && !alone {
-            // This leader has lost its quorum. openraft keeps retrying by itself, and there is nobody else to
-            // ask.
+            // This leader has lost its quorum. openraft keeps trying to reach the other members, so a campaign would not help.
             timer.reset();
             continue;
         }
@@ -159,7 +157,7 @@ pub async fn run_elections(group: Arc<Group>) {
     }
 }
 
-/// Returns when this member has voted for itself.
+/// Starts an election. Returns once this member has voted for itself.
 async fn campaign(group: &Group, has_campaigned: &mut bool) -> Result<(), openraft::error::Fatal<u64>> {
     if !group.lease().try_begin_campaign(LEASE) {
         return Ok(());

@@ -238,7 +238,7 @@ impl Group {
         )
     }
 
-    /// Whether this member is the leader, or has heard from one within the lease.
+    /// Whether this member is the leader, or had contact with a leader within the lease.
     pub fn has_leader_contact(&self) -> bool {
         self.is_leader() || self.lease.has_contact_within(LEASE)
     }
@@ -283,7 +283,7 @@ impl Group {
         self.raft.change_membership(change, false).await.map(drop)
     }
 
-    /// The members, once the Raft core has read its log. `None`: the core has stopped.
+    /// Waits until the Raft core has read its log, and returns the members. Returns `None` if the core has stopped.
     pub async fn known_membership(&self) -> Option<Membership> {
         let mut metrics = self.raft.metrics();
         loop {
@@ -347,7 +347,7 @@ impl Group {
         }
     }
 
-    /// How long this member has known no leader.
+    /// How long this member has been without a leader.
     pub(super) fn leaderless_for(&self) -> Duration {
         self.leader_seen_at.lock().elapsed()
     }
@@ -362,7 +362,7 @@ fn config() -> Result<Config, Box<ConfigError>> {
         election_timeout_min: millis(CORE_LEASE) - 1,
         election_timeout_max: millis(CORE_LEASE),
         max_payload_entries: 256,
-        // See [`super::snapshots`]: the interval is the swarm's and may change.
+        // [`super::snapshots`] triggers snapshots, because the interval is a swarm setting that may change.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: KEEP_ENTRIES,
         enable_elect: false,

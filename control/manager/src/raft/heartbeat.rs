@@ -146,7 +146,7 @@ impl Heartbeats {
         round
     }
 
-    /// Sends one heartbeat. Errors are ignored: [`Group::is_heard`] detects members that do not respond.
+    /// Sends one heartbeat. Errors are ignored: [`Group::is_leader`] detects when too few members respond.
     async fn send_heartbeat(
         self: Arc<Self>,
         request: HeartbeatRequest,

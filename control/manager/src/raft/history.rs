@@ -47,8 +47,7 @@ impl History {
         self.log.tip().max(self.lineage.borrow().last())
     }
 
-    /// Whether a member whose log ends with `last` may lead, as far as this member knows. A new member knows
-    /// nothing.
+    /// Whether a member whose log ends with `last` may become leader, as far as this member knows. Always false while this member is new and has no history.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
         let is_new = self.last().is_none() && self.high_water_mark.committed().entry().is_none();
         !is_new && self.high_water_mark.may_lead(last)
@@ -91,7 +90,7 @@ impl History {
 /// The number of hashes that are kept and reported.
 const MAX_HASHES: usize = 8;
 
-/// The last hashes by index.
+/// The most recent state hashes, by log index.
 #[derive(Default)]
 pub struct Hashes(Mutex<BTreeMap<u64, Vec<u8>>>);
 

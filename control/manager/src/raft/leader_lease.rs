@@ -1,5 +1,4 @@
-//! Records when this manager last heard from a leader, and which votes it promised to candidates. This record
-//! determines when the manager may vote or campaign. `election.rs` runs the elections.
+//! Records this manager's last contact with a leader, and which votes it promised to candidates. This record determines when the manager may vote or campaign. `election.rs` runs the elections.
 
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ struct LeaseState {
     leader: Option<(u64, Instant)>,
     /// The term of a leader whose last heartbeat said that it has no quorum.
     lacks_quorum: Option<u64>,
-    /// When this member started again. The member may have promised a leader its lease just before.
+    /// When this member restarted. The member may have granted a lease to a leader just before that.
     restarted: Option<Instant>,
     /// When the election timer was last reset.
     timer: Option<Instant>,
@@ -36,7 +35,7 @@ struct LeaseState {
 }
 
 impl LeaderLease {
-    /// For a member that starts with `vote` on its disk. The promises of its last run still bind the member.
+    /// Creates the lease state of a member that starts with `vote` on its disk. Promises from before the restart still bind the member.
     pub fn new(vote: Option<Vote>) -> LeaderLease {
         let state = LeaseState {
             restarted: vote.map(|_| Instant::now()),
@@ -59,7 +58,7 @@ impl LeaderLease {
         self.state.lock().accepts_term(term)
     }
 
-    /// Whether this member may currently owe a leader the promise not to vote for anybody else.
+    /// Whether a leader's lease may still forbid this member to vote for another candidate.
     pub fn is_bound(&self, lease: Duration) -> bool {
         self.state.lock().is_bound(lease)
     }

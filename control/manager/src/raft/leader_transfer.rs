@@ -44,15 +44,14 @@ impl Drop for HeartbeatPause<'_> {
 pub struct LeaderTransfer {
     /// Each write on this leader holds this lock shared. A transfer holds it exclusively.
     writing: RwLock<()>,
-    /// Set once a successor has been asked to lead. This member's state may be stale from then on.
+    /// Set once a successor has been asked to take over. This member's state may be stale from then on.
     has_yielded: AtomicBool,
-    /// The last term in which a successor was asked. Members may vote for the successor at any time from then
-    /// on.
+    /// The last term in which a successor was asked to take over. Members may vote for the successor at any time after that request.
     yielded_term: AtomicU64,
 }
 
 impl LeaderTransfer {
-    /// Returns true once another member leads. False if this member is not the leader, or nobody took over.
+    /// Transfers leadership. Returns true once another member is the leader. Returns false if this member is not the leader, or nobody took over.
     pub async fn run(&self, group: &Group) -> bool {
         let others = group.membership().voter_ids().any(|id| id != group.raft_id());
         if !others || !group.is_leader() {
@@ -73,12 +72,12 @@ impl LeaderTransfer {
         is_done
     }
 
-    /// Whether a successor was asked, and the transfer has not ended yet.
+    /// Whether a successor was asked to take over, and the transfer has not ended yet.
     pub fn is_yielding(&self) -> bool {
         self.has_yielded.load(Ordering::Acquire)
     }
 
-    /// Whether a successor was asked in this term, whatever the outcome.
+    /// Whether a successor was asked to take over in `term`, whatever the outcome.
     pub fn has_yielded_in(&self, term: u64) -> bool {
         self.yielded_term.load(Ordering::Acquire) == term
     }

@@ -50,8 +50,7 @@ impl Lineage {
         &self.firsts
     }
 
-    /// The id of an applied entry; `None` for one that was not applied, or is so old that its leader is
-    /// forgotten.
+    /// Returns the id of the entry at `index`. Returns `None` if the entry was not applied, or is so old that its leader is forgotten.
     pub fn at(&self, index: u64) -> Option<LogId> {
         if self.last.is_none_or(|last| index > last.index) {
             return None;

@@ -366,7 +366,7 @@ impl RaftNetwork<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         if !self.found_log_end && rpc.entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND_BYTES {
-            // At first no member has the entries of this leader's own term.
+            // Initially, no member has any entries of this leader's term.
             let ids = || rpc.entries.iter().map(|entry| entry.log_id);
             let older = ids().rfind(|id| id.leader_id.term < rpc.vote.leader_id().term);
             let last = older.or(ids().next_back());

@@ -81,7 +81,7 @@ pub fn handle_announcement(group: &Group, caller: &Subject, announced: &PeerAddr
     let membership = group.membership();
     let member = membership.get_node(&caller.raft_id);
     if let Some(member) = member.filter(|member| member.node_id == caller.node_id) {
-        // A leader decides on new addresses itself.
+        // While there is a leader, only the leader accepts changed addresses.
         if group.leader().borrow().is_none() || announced.address == member.address {
             record_addresses(group, member, announced);
         }

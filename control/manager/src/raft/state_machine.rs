@@ -61,7 +61,7 @@ pub enum MachineError {
 struct SnapshotFile {
     path: PathBuf,
     sealer: Arc<Sealer>,
-    /// Stops the manager when the file cannot be written, or nothing can be applied any more.
+    /// Halts the manager if the file cannot be written, or if no more entries can be applied.
     halt: Halt,
     /// The size of the file; 0 while there is none.
     bytes: Arc<AtomicU64>,
@@ -79,7 +79,7 @@ pub struct StateMachine {
     membership: StoredMembership,
     published: watch::Sender<Arc<ClusterState>>,
     lineage: watch::Sender<Lineage>,
-    /// States that are to be hashed. `time` is the timestamp of the last command.
+    /// Publishes the states that are due to be hashed. `time` below is the timestamp of the last command.
     due: watch::Sender<Arc<ClusterState>>,
     time: Timestamp,
     file: SnapshotFile,
@@ -160,8 +160,7 @@ impl StateMachine {
         self.file.bytes.clone()
     }
 
-    /// The last entry of the snapshot that is on the disk. The channel closes when no snapshot can be stored
-    /// any more.
+    /// The last entry of the snapshot on disk. The channel closes once no further snapshot can be stored.
     pub fn snapshot_end(&self) -> watch::Receiver<Option<LogId>> {
         self.file.end.subscribe()
     }
@@ -214,7 +213,7 @@ impl StateMachine {
             self.check_level(&self.state)?;
             is_hashed |= is_hash_due(std::mem::replace(&mut self.time, command.now), command.now);
         }
-        // Managers compare their hashes by index, so every manager must hash the state after the whole entry.
+        // Managers compare their hashes by index, so every manager must hash the state after the entry's last command.
         if is_hashed {
             self.due.send_replace(self.state.clone());
         }
@@ -242,8 +241,7 @@ impl SnapshotFile {
             .map_err(MachineError::Record)
     }
 
-    /// Durable when this returns; a crash before leaves the old snapshot. Keeps a newer snapshot, because the
-    /// log may no longer have the entries between the two.
+    /// Stores the snapshot durably. A crash during the call leaves the old snapshot. Does nothing if the stored snapshot is newer, because the log may no longer have the entries between the two.
     fn store(&self, record: &SnapshotRecord) -> Result<(), MachineError> {
         let _writing = self.writing.lock();
         let end = record.meta.last_log_id.map(LogId::from);
@@ -264,7 +262,7 @@ impl SnapshotFile {
     }
 }
 
-/// Runs work whose cost grows with the state on a blocking thread.
+/// Runs `work` on a blocking thread. Use this for work whose cost grows with the state.
 async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, MachineError> + Send + 'static,
 ) -> Result<T, MachineError> {
@@ -394,7 +392,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
 /// entries.
 const HASH_INTERVAL: Timestamp = 60_000_000_000;
 
-/// Whether a hash is due at a command with timestamp `now`. `last` is the previous command's.
+/// Whether a hash is due at a command with timestamp `now`. `last` is the previous command's timestamp.
 fn is_hash_due(last: Timestamp, now: Timestamp) -> bool {
     last / HASH_INTERVAL != now / HASH_INTERVAL
 }

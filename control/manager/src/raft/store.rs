@@ -49,7 +49,7 @@ pub enum GroupError {
 /// Options for opening a member's store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The highest cluster version that this manager supports ([`skep_swarm::core::level`]).
+    /// The highest feature level that this manager supports.
     pub newest_level: u32,
     /// Whether a missing log is an error.
     pub must_exist: bool,

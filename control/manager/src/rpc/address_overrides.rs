@@ -27,7 +27,7 @@ struct Inner {
 }
 
 impl AddressOverrides {
-    /// `own` is the address of this manager.
+    /// Creates an empty set of overrides for the manager at `local_address`.
     pub fn new(own: &str) -> AddressOverrides {
         AddressOverrides {
             own: own.to_string(),

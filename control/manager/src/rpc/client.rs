@@ -61,8 +61,7 @@ pub enum SessionEvent {
         manager: String,
     },
     Assignments(AssignmentsMessage),
-    /// The latest log position that this node has seen. The agent must persist it, and send it in the first
-    /// `Hello` after a restart.
+    /// The latest log position that this node has seen. The agent must persist it, and send it in its first status after a restart.
     Seen(CommitProof),
     /// A manager requests the log of a container on this node.
     Log(LogRequest),
@@ -123,9 +122,7 @@ struct SessionClient {
     messages: mpsc::Receiver<NodeMessage>,
     /// Addresses whose last call failed.
     failed: BTreeSet<String>,
-    /// Connections to the managers that have redirected this node since its last session, by address. During
-    /// an election, all nodes ask these managers repeatedly, and each new connection would cost a TLS
-    /// handshake.
+    /// Connections to the managers that have redirected this node since its last session, by address. During an election, all nodes query these managers repeatedly, and each new connection would cost a TLS handshake.
     links: BTreeMap<String, Link>,
 }
 
@@ -191,7 +188,7 @@ impl SessionClient {
     /// Tries each manager once until one accepts a session, then runs that session.
     async fn try_managers(&mut self) -> Result<RoundOutcome, HandleDropped> {
         let mut managers = self.managers.addresses();
-        // Try addresses that failed before last, because each may cost a timeout.
+        // Move addresses that failed earlier to the end, because each may cost a timeout.
         self.failed.retain(|address| managers.contains(address));
         self.links.retain(|address, _| managers.contains(address));
         managers.sort_by_key(|address| self.failed.contains(address));
@@ -208,8 +205,7 @@ impl SessionClient {
             };
             match opened {
                 Ok(OpenOutcome::Session(session)) => {
-                    // If the `Hello` changed while the session was opening, send the new one. A send error is
-                    // ignored, because `serve` reports a broken session.
+                    // If the node's status changed while the session was opening, send the new status. A send error is ignored, because `serve` reports a broken session.
                     if self.discard_stale()? {
                         let hello = wrap_message(AgentMessage::Status(self.hello.clone()));
                         session.outgoing.send(hello).await.unwrap_or_default();
@@ -232,7 +228,7 @@ impl SessionClient {
                     reasons.insert(address, describe_status(&status));
                 }
             }
-            // An address that was found during this round comes next.
+            // Try addresses that were discovered during this round next.
             for found in self.managers.addresses() {
                 if listed.insert(found.clone()) {
                     candidates.push_front(found);
@@ -249,8 +245,7 @@ impl SessionClient {
         self.events.send(event).await.map_err(|_| HandleDropped)
     }
 
-    /// Drops the messages queued for the previous session; the node resends its state in the new one. Returns
-    /// true if the `Hello` has changed.
+    /// Drops the messages queued for the previous session; the node resends its state in the new one. Returns true if the node's status has changed.
     fn discard_stale(&mut self) -> Result<bool, HandleDropped> {
         let mut has_changed = false;
         loop {
@@ -410,7 +405,7 @@ impl SessionClient {
                 None
             }
             ManagerMessage::Redirect(_) => return Err("the manager no longer leads".to_string()),
-            ManagerMessage::Chunk(_) => return Err("the manager sent a piece inside of a piece".to_string()),
+            ManagerMessage::Chunk(_) => return Err("the manager sent a chunk inside a chunk".to_string()),
         })
     }
 

@@ -12,8 +12,7 @@ use skep_model::{AssignmentsKind, AssignmentsMessage, PayloadAssignment, payload
 
 use super::wire::{CachedContents, ManagerMessage};
 
-/// The max number of keys in a `NodeStatus`, whose size is limited. The manager sends the other contents
-/// again.
+/// The max number of cached keys that a `NodeStatus` lists, because its size is limited. The manager resends the contents whose keys are not listed.
 const MAX_HELD: usize = 4096;
 
 /// Manager side: splits a message into one message per content that the node lacks, followed by the
@@ -22,7 +21,7 @@ pub fn split(message: ManagerMessage, held: &CachedContents) -> Vec<ManagerMessa
     let ManagerMessage::Assignments(mut assignments) = message else {
         return vec![message];
     };
-    // With the complete set, the node drops all other contents.
+    // Only a complete set can rely on the reported cache, because the node drops all other contents when it applies that set.
     let is_complete = assignments.kind() == AssignmentsKind::Complete;
     let held: BTreeSet<&String> = held.keys.iter().filter(|_| is_complete).collect();
     let mut messages = Vec::new();

@@ -41,7 +41,7 @@ impl Gate {
 /// The remote end of a connection to this manager.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
-    /// The names in the client certificate, if there is one.
+    /// The claims of the client certificate, if there is one.
     pub names: Option<Arc<CertClaims>>,
     /// The connection's source address.
     pub source: Option<IpAddr>,

@@ -49,8 +49,7 @@ impl TimeProvider for FixedTime {
     }
 }
 
-/// Returns the names in the peer's certificate. `None` if there is no certificate, or if it is not a node
-/// certificate.
+/// Returns the claims of the peer's certificate. Returns `None` if there is no certificate, or if it is not a node certificate.
 pub fn peer_names(certificates: Option<&[CertificateDer<'_>]>) -> Option<CertClaims> {
     parse_names(certificates?.first()?)
 }

@@ -25,8 +25,7 @@ const ASSIGNMENT_CACHE_FILE: &str = "ledger.pb";
 /// If any of these files exists, the node has data of a swarm.
 const SWARM_FILES: [&str; 5] = [NODE_FILE, CERT_FILE, ROOT_FILE, RAFT_DIR, ASSIGNMENT_CACHE_FILE];
 
-/// Returns the step that was begun but not finished. An empty marker counts as a leave, because none of the
-/// remaining files is of use then.
+/// Returns the step that was begun but not finished. An empty marker counts as a leave, because the remaining files are useless in that case.
 pub fn unfinished_step(state_dir: &Path) -> Result<Option<Step>, RunError> {
     let path = state_dir.join(MARKER_FILE);
     let name = if_found(disk::read(&path)).on_file("read", &path)?;
@@ -131,7 +130,7 @@ pub fn load(
         Err(IdentityError::Locked { .. }) => return Err(RunError::Locked),
         Err(error) => return Err(error.into()),
     };
-    // A worker does not need the keys that an interrupted demotion has left.
+    // Skip this check on a worker: it does not need any keys left over from an interrupted demotion.
     if facts.raft_id != 0 {
         check_keys(&raft_dir(state_dir).join(KEY_FILE), unlock)?;
     }

@@ -1,6 +1,4 @@
-//! Saves a manager's data in the folder `before-new-cluster-...` after another manager continued the swarm
-//! with `--force-new-cluster`. The folder may hold the only copy of acknowledged changes. An operator can
-//! remove the data or resume from it.
+//! Saves a manager's data in the directory `before-new-cluster-...` after another manager continued the swarm with `--force-new-cluster`. That directory may hold the only copy of acknowledged changes. An operator can remove the data or resume from it.
 
 use std::path::{Path, PathBuf};
 
@@ -50,9 +48,7 @@ pub(super) fn retain(
     Ok(())
 }
 
-/// Restores the newest retained store, so that from its next start on this node is again the manager that it
-/// was. Returns the generation of the swarm that continued without it. Returns 0 and does nothing if this
-/// node is a manager, or if no store was retained. Blocking.
+/// Restores the newest retained store, so that this node is a manager again from its next start. Returns the generation of the swarm that continued without this manager. Returns 0 and does nothing if this node is a manager, or if no store was retained. Blocking.
 ///
 /// # Errors
 /// Fails if a file cannot be moved. The call is safe to retry.
@@ -69,7 +65,7 @@ pub fn restore_retained(state_dir: &Path) -> Result<u64, RunError> {
     Ok(generation(&dir).unwrap_or(0))
 }
 
-/// Moves a file or folder, if it is there.
+/// Moves a file or directory, if it exists.
 fn move_if_exists(from: &Path, to: &Path) -> Result<(), RunError> {
     Ok(default_if_not_found(disk::rename(from, to)).on_file("move", from)?)
 }

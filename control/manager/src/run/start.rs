@@ -1,5 +1,4 @@
-//! Starts and stops all parts of a manager. Sets how long the parts may take to finish their work at
-//! shutdown.
+//! Starts and stops all components of a manager. Sets how long they may take to finish their work at shutdown.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -59,10 +58,9 @@ pub struct ManagerConfig {
     pub raft_id: u64,
     /// The key that unlocks the store if autolock is on.
     pub unlock: Option<UnlockKey>,
-    /// The highest cluster version that this binary supports ([`skep_swarm::core::level`]).
+    /// The highest feature level that this binary supports.
     pub newest_level: u32,
-    /// The latest list of managers that this node received. It decides whom to trust until the manager's own
-    /// state is newer.
+    /// The latest list of managers that this node received. The manager trusts this list until its own state is newer.
     pub initial_roster: Roster,
     pub clock: Clock,
 }
@@ -330,8 +328,7 @@ impl RunningManager {
     pub fn is_member(&self) -> bool {
         let membership = self.group.membership();
         let known = membership.get_node(&self.raft_id);
-        // Check the state too. It gets a new address after the membership does, and the request may be
-        // interrupted in between.
+        // Check the state too. A new address reaches the state after the membership, and the request may be interrupted in between.
         let state = self.manager.state().borrow().clone();
         let stored_address = state
             .nodes

@@ -106,8 +106,7 @@ impl AdmissionControl {
     }
 }
 
-/// The slot of an unauthenticated connection, as its calls see it. The slot is freed when the last clone is
-/// dropped.
+/// The slot of an unauthenticated connection, shared by the connection's calls. The slot is freed when the last clone is dropped.
 #[derive(Clone)]
 pub struct ConnectionSlot(Arc<SlotInner>);
 

@@ -2,8 +2,7 @@
 //! or demoted nodes after a short delay. `control/orchestrator/src/authorization.rs` defines what a
 //! certificate allows, and has the error texts.
 //!
-//! The rule of each method is in `control/manager/proto/`, beside its name. A path without a rule is refused.
-//! The check comes before any of the call's content is read.
+//! `control/manager/proto/` defines the policy of each method. A path without a policy is refused. The check runs before any of the call's content is read.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -185,8 +184,7 @@ impl Authorizer {
                 .lock()
                 .retain(|node_id, _| nodes.contains_key(node_id));
             tokio::time::sleep(MIN_CHECK_INTERVAL).await;
-            // Wait only for node changes. Task and service changes do not affect access, and are constant in
-            // a busy swarm.
+            // Wait only for node changes. Task and service changes do not affect access, and happen constantly in a busy swarm.
             let changed = state.wait_for(|state| nodes.changes_to(&state.nodes).next().is_some());
             if let Ok(Err(_)) = tokio::time::timeout(MAX_CHECK_INTERVAL, changed).await {
                 return;
@@ -208,7 +206,7 @@ impl Authorizer {
                 _ => {}
             }
             let node_id = &connection.names.subject.node_id;
-            tracing::info!(node_id, "the node lost its place: closing a connection");
+            tracing::info!(node_id, "the node lost its access: closing a connection");
             let token = connection.token.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(CLOSE_GRACE_PERIOD).await;

@@ -16,7 +16,7 @@ use crate::rpc::core::framing::Framing;
 
 /// The sustained rate of one node. A report about one task costs about 400 bytes.
 const BYTES_PER_SECOND: f64 = 512.0 * 1024.0;
-/// The burst allowance: a node that was idle may send at once what its rate allows in this time.
+/// The burst allowance: a node that was idle may send this many seconds' worth of its rate at once.
 const BURST: Duration = Duration::from_secs(8);
 /// A node has only one live session. The rest of the limit is for replaced sessions whose connections have
 /// not timed out yet.

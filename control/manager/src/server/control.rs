@@ -113,7 +113,7 @@ impl Control for ServerState {
             node_id,
             ..request.into_inner()
         };
-        // Only the source and the target of the move may add to the log.
+        // Only the source and the target of the move may report on it.
         let state = self.group.state().borrow().clone();
         let volume_move = state.volume_moves.get(&report.id);
         if !volume_move
@@ -133,7 +133,7 @@ impl Control for ServerState {
             node_id,
             ..request.into_inner()
         };
-        // Only the node that runs an open job may add to the log.
+        // Only the node that runs an active job may report on it.
         let state = self.group.state().borrow().clone();
         let job = state.volume_jobs.get(&report.id);
         if !job.is_some_and(|job| job.is_active() && job.node_id == report.node_id) {
@@ -181,7 +181,7 @@ impl Control for ServerState {
             node_id,
             ..request.into_inner()
         };
-        // Only the two nodes of a replication may add to the log.
+        // Only the two nodes of a replication may report on it.
         let state = self.group.state().borrow().clone();
         let replication = state.volume_replications.get(&report.id);
         if !replication
@@ -198,7 +198,7 @@ impl Control for ServerState {
             node_id,
             ..request.into_inner()
         };
-        // Only the lease holder and its witnesses may add to the log.
+        // Only the lease holder and its witnesses may report on the lease.
         let state = self.group.state().borrow().clone();
         let lease = state.volume_leases.get(&report.id);
         if !lease

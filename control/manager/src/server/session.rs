@@ -17,8 +17,7 @@ use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
 use crate::rpc::{chunking, contents};
 
-/// What a `NodeStatus` costs of the node's budget, in bytes. It becomes a log entry, and may change the
-/// assignments of all nodes.
+/// The cost of a `NodeStatus` against the node's budget, in bytes. A status becomes a log entry, and may change the assignments of all nodes.
 const HELLO_COST: usize = 64 << 10;
 
 /// Reads the node's next message. Its encoded size is already charged, so this adds the cost of handling it.
@@ -100,7 +99,7 @@ impl Dispatcher for ServerState {
                     .handle_message(&node_id, id, AgentMessage::Status(hello))
                     .await;
             }
-            // Ends with the node's stream, or with the session when the leader drops it.
+            // This loop ends when the node's stream ends, or when the leader drops the session.
             while let Some(next) = session
                 .ended
                 .run_until_cancelled(receive(&mut messages, &budget))

@@ -33,7 +33,7 @@ pub struct AddZone {
 #[serde(default)]
 pub struct ZoneAdded {
     pub zone: String,
-    /// The nodes that did not say whether port 53 is free, each with the reason.
+    /// The nodes that could not report whether port 53 is free, each with the reason.
     pub not_asked: Vec<String>,
 }
 

@@ -36,7 +36,7 @@ pub struct Finding {
     pub ports: Vec<u16>,
 }
 
-/// Sums up the findings in one word.
+/// Summarizes the findings as `healthy`, `degraded` or `failing`.
 pub fn health(findings: &[Finding]) -> &'static str {
     match findings.iter().map(|finding| finding.severity).max() {
         None => "healthy",

@@ -45,7 +45,7 @@ pub struct FlowTable {
 #[serde(default)]
 pub struct Tunnel {
     pub up: bool,
-    /// Missing outside a swarm, and `null` on a member without an error.
+    /// The field is omitted if this node is in no swarm, and `null` if it is a member without an error.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "nullable")]
     pub error: Option<Option<String>>,
     /// This node's public keys in base64. There are two during a key rotation.

@@ -19,7 +19,7 @@ pub struct VolumeInfo {
     pub node: String,
     pub name: String,
     pub driver: Option<String>,
-    /// The Engine's `CreatedAt`. `None` for a folder.
+    /// The Engine's `CreatedAt`. `None` for a plain directory.
     pub created: Option<String>,
     pub services: Vec<String>,
     /// `None` if the node did not measure the volume.

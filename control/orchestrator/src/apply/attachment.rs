@@ -34,7 +34,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) 
     let mut book = AddressAllocator::new(state, at.now);
     let mut addresses = Vec::new();
     let requests = Family::ALL.into_iter().zip([&c.address, &c.address_v6]);
-    // On a node-local network, the node's Engine gives out the address and handles `--ip`.
+    // On a node-local network, the node's Engine allocates the address and handles `--ip`.
     for (family, requested) in requests.filter(|_| !network.spec.is_node_local()) {
         if !requested.is_empty() {
             addresses.push(allocate_requested(&mut book, &network, family, requested)?);

@@ -9,10 +9,10 @@ use super::context::{ApplyContext, ApplyResult};
 use super::{service, task};
 use crate::state::{ClusterState, has_ended};
 
-/// The service passes the same checks as a new service, and gets new virtual IPs.
+/// Imports a service. It passes the same checks as a new service, and gets new virtual IPs.
 pub fn service(state: &mut ClusterState, at: ApplyContext, c: &ImportService) -> ApplyResult {
     let old = &c.service;
-    // The old swarm may have chosen published ports that the spec leaves open.
+    // The old swarm may have chosen published ports that the spec does not specify.
     let mut spec = old.spec.clone();
     if let Some(endpoint) = &mut spec.endpoint {
         endpoint.ports.clone_from(&old.ports);

@@ -219,7 +219,7 @@ fn advance(
 }
 
 fn record_backup(record: &mut VolumeRecord, at: ApplyContext, job: &VolumeJob) {
-    // The job has backed up data that no longer belongs to the volume.
+    // Ignore the backup if the job read data that no longer belongs to the volume.
     if record.since > job.created_at || record.state() == VolumeState::External {
         return;
     }

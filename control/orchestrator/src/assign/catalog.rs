@@ -52,13 +52,13 @@ struct NodeEntry {
     runs_gateway: bool,
 }
 
-/// What an update has changed so far.
+/// Tracks what the current update has changed so far.
 #[derive(Default)]
 struct DirtySet {
     all_nodes: bool,
     /// The nodes that host these networks need an update.
     networks: BTreeSet<String>,
-    /// These nodes may have other networks, secrets, configs or attachments now.
+    /// These nodes may need different networks, secrets, configs or attachments now.
     hosts: BTreeSet<String>,
     /// The published-port assignments of these services are stale.
     services: BTreeSet<String>,
@@ -168,8 +168,7 @@ impl Catalog {
         }
     }
 
-    /// The view of [`Assignments::kept_peers`] for a node that sends this digest. `None` if the catalog does
-    /// not know these peers.
+    /// Returns a view of the peers that a node with this digest has cached ([`Assignments::kept_peers`]). Returns `None` if the catalog does not recognize the digest.
     pub fn cached_peers(&self, digest: &[u8]) -> Option<View> {
         let mut candidates = [&self.peers].into_iter().chain(&self.initial_peers);
         Some(View {
@@ -331,8 +330,7 @@ impl Catalog {
         };
     }
 
-    /// Replaces the endpoints of a task or attachment by `items`. `networks` holds its old and its new
-    /// networks.
+    /// Replaces the endpoints of a task or attachment with `endpoints`. `networks` lists both its old and its new networks.
     fn put_endpoints<'a>(
         &mut self,
         id: &str,
@@ -383,8 +381,7 @@ impl Catalog {
         }
     }
 
-    /// Recomputes the state that depends on all tasks and attachments of a node. Adds the networks whose
-    /// WireGuard partners change to `networks`.
+    /// Recomputes the state that depends on all tasks and attachments of a node. Adds to `networks` each network whose set of WireGuard peers changes.
     fn update_host(&mut self, new: &ClusterState, id: &str, networks: &mut BTreeSet<String>) {
         let exists = new.nodes.contains_key(id);
         let mut host = self.hosts.remove(id).unwrap_or_default();
@@ -411,8 +408,7 @@ impl Catalog {
     }
 }
 
-/// Records whether a node hosts the network `id`. Adds the network to `touched` if its nodes need other
-/// WireGuard keys now.
+/// Records whether a node hosts the network `id`. Adds the network to `dirty` if its nodes now need different WireGuard keys.
 fn set_host(
     networks: &mut Records<NetworkAssignments>,
     id: &str,

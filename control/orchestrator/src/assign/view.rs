@@ -108,7 +108,7 @@ impl View {
         changes
     }
 
-    /// See [`Assignments::peers_digest`].
+    /// See [`skep_model::AssignmentsMessage::peers_digest`].
     pub fn peers_digest(&self) -> Vec<u8> {
         self.peers.digest().to_vec()
     }

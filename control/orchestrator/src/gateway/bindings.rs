@@ -24,7 +24,7 @@ pub fn update(state: &mut ClusterState, id: &str) {
     };
     let mut affected = BTreeSet::from([id.to_string()]);
     if is_gateway(&changed.spec) {
-        // The gateway's settings decide which definitions count.
+        // The gateway's settings decide which definitions take effect, so all services are affected.
         affected.extend(state.services.keys().cloned());
     }
     for key in defined_keys(&changed.spec) {
@@ -129,7 +129,7 @@ fn is_same_stack(left: &Service, right: &Service) -> bool {
     stack_of(&left.spec) == stack_of(&right.spec)
 }
 
-/// The defined names that a reference may mean.
+/// Returns the defined names that a reference may resolve to.
 fn keys(name: &RouteName) -> Vec<&str> {
     match name.kind() {
         Host => name_splits(&name.name)

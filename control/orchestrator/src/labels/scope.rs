@@ -3,7 +3,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     Service,
-    /// The gateway's service, which also takes the labels of [`Scope::Service`].
+    /// The gateway's service. It also accepts the labels of [`Scope::Service`].
     Gateway,
     /// The container spec of a service.
     TaskContainer,

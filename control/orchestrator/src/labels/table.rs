@@ -10,7 +10,7 @@ pub struct Label {
     pub name: &'static str,
     pub scopes: &'static [Scope],
     pub value: Type,
-    /// Words that are valid in addition to the type's values.
+    /// Keywords that are valid in addition to the type's values.
     pub keywords: &'static [&'static str],
     /// The behaviour without the label, in Markdown.
     pub default: &'static str,

@@ -30,7 +30,7 @@ pub enum Type {
     Constraints,
     Schedule,
     TimeZone,
-    /// Free text, or a syntax that only the label's reader knows.
+    /// Free text, or a syntax that the code which reads the label validates itself.
     Text,
 }
 

@@ -16,7 +16,7 @@ pub const LABEL: &str = "skep.ingress.allow";
 pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
 /// The value of [`LABEL`] that lets everybody connect.
 pub const ALL: &str = "all";
-/// The maximum number of networks in all labels together. The data plane has room for twice as many.
+/// The maximum number of networks in all labels together. The data plane can hold twice as many.
 const MAX_NETWORKS: usize = 65_536;
 /// The limit on this product: (networks in the default list) × (services that use the list). The product
 /// matters because nodes get one copy of the list per service. At this limit, the message to a node is 20 MB.

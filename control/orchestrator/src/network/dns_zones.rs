@@ -28,10 +28,9 @@ const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// A node's report on where it serves DNS for the zones, and where it cannot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZoneServerStatus {
-    /// The addresses on which the node now answers for the zones.
+    /// The addresses on which the node currently serves the zones.
     pub addresses: Vec<IpAddr>,
-    /// The reasons why the node cannot answer on other addresses, such as "port 53/udp of 192.0.2.1 is taken
-    /// by dnsmasq (pid 812)".
+    /// The reasons why the node cannot serve on other addresses, such as "port 53/udp of 192.0.2.1 is taken by dnsmasq (pid 812)".
     pub obstacles: Vec<String>,
 }
 
@@ -57,7 +56,7 @@ pub fn parse(text: &str) -> Result<String, String> {
             "'{text}' has one word only, and so would take a whole top-level domain: use swarm.{name}"
         ));
     }
-    // Leave room for the names of services in front of the zone's name.
+    // Leave space for service names in front of the zone's name.
     if name.len() > 180 {
         return Err(format!("'{text}' is longer than 180 characters"));
     }
@@ -127,7 +126,7 @@ pub fn port_conflict_for_service(state: &ClusterState, spec: &ServiceSpec) -> Op
 
 const PORT_CONFLICT_ADVICE: &str = "Give the service a floating IP of its own (label skep.ingress.address)";
 
-/// Finds a DNS port that the service would publish on the same addresses where nodes answer for zones.
+/// Finds a DNS port that the service would publish on the same addresses on which nodes serve the zones.
 fn conflicting_port(spec: &ServiceSpec) -> Option<u32> {
     let has_floating_ip = address_of(spec).is_ok_and(|address| address.is_some());
     let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);

@@ -14,7 +14,7 @@ pub const ENCRYPTED_OPTION: &str = "encrypted";
 pub const LABEL: &str = "skep.network.encrypt";
 /// The only valid value of [`LABEL`].
 pub const ALWAYS: &str = "always";
-/// A swarm label that accepts unencrypted traffic between public addresses.
+/// A swarm label that allows unencrypted traffic between public addresses.
 pub const ALLOW_PUBLIC_LABEL: &str = "skep.network.allow-public";
 
 pub fn allows_public(state: &ClusterState) -> bool {

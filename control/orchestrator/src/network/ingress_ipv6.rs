@@ -1,5 +1,4 @@
-//! Decides which services accept IPv6 clients on their published ports (`skep.ingress.ipv6`), and at which
-//! addresses their tasks do.
+//! Decides which services accept IPv6 clients on their published ports (`skep.ingress.ipv6`), and which IPv6 addresses their tasks use.
 //!
 //! Docker cannot add a subnet to a network that has containers. So if the ingress network has no IPv6 subnet,
 //! a task's IPv6 address is derived from its IPv4 address, and `agent/network/src/ingress_ipv6.rs` adds it to
@@ -13,7 +12,7 @@ use skep_model::{Address, IpamConfig, Service, v4, v6};
 use crate::labels;
 use crate::state::ClusterState;
 
-/// A label of a service, or of the swarm, where it sets the default.
+/// This label can be set on a service. On the swarm, it sets the default for all services.
 pub const LABEL: &str = "skep.ingress.ipv6";
 
 /// The subnet of derived addresses. All swarms use the same unique local prefix, because these addresses

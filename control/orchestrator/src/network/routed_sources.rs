@@ -10,11 +10,11 @@ use crate::errors::invalid;
 use crate::labels::parse_networks;
 use crate::state::{ClusterState, node_name};
 
-/// A label of a service or of a plain container.
+/// This label can be set on a service or on a plain container.
 pub const LABEL: &str = "skep.network.sources";
-/// The data plane has room for this many networks per endpoint.
+/// The data plane holds at most this many networks per endpoint.
 pub const MAX_NETWORKS: usize = 16;
-/// "This network", loopback, link-local (with the resolver), and multicast and above (RFC 6890).
+/// Ranges that are not allowed as sources (RFC 6890): "this network", loopback, link-local (which contains the resolver's address), and everything from multicast upwards.
 const RESERVED_RANGES: [Ipv4Net; 4] = [
     Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8),
     Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8),
@@ -45,7 +45,7 @@ fn parse(text: &str) -> Result<Vec<Address>, String> {
     Ok(networks.into_iter().map(Address::from).collect())
 }
 
-/// The networks that a task routes for. A missing or invalid label allows none.
+/// The networks that a task routes for. Empty if the label is missing or invalid.
 pub fn task_sources(state: &ClusterState, task: &Task) -> Vec<Address> {
     let service = state.services.get(&task.service_id);
     let labels = service.map_or(&task.service.labels, |service| &service.spec.labels);
@@ -71,8 +71,7 @@ pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>
     Ok(sources)
 }
 
-/// Checks a service's label. An unchanged label is accepted, so that a network that was created later does
-/// not block updates. Nodes report such an overlap.
+/// Checks a service's label. An unchanged label is always accepted, so that an overlapping network that was created later does not block updates. Nodes report such an overlap.
 pub fn check_service(
     state: &ClusterState,
     spec: &ServiceSpec,

@@ -28,8 +28,7 @@ pub enum DirtyServices<'a> {
 }
 
 impl SkipCache {
-    /// Computes the node loads for the state that is planned next. Without this call, both the plan and
-    /// [`SkipCache::begin`] compute them.
+    /// Precomputes the node loads for the state that is planned next. Without this call, both the planner and [`SkipCache::record`] compute them.
     pub fn prepare(&mut self, state: &ClusterState) {
         self.loads = self.loads.updated(state);
     }
@@ -39,7 +38,7 @@ impl SkipCache {
     pub fn record(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         self.loads = self.loads.updated(&state);
         let actions = || plan.steps.iter().filter_map(|step| step.action.as_ref());
-        // A plan of this length may have been cut short.
+        // A plan of this length may have been truncated.
         if plan.steps.len() >= MAX_STEPS_PER_ROUND
             || actions().any(|action| self.needs_recount(&state, action))
         {
@@ -53,8 +52,7 @@ impl SkipCache {
         self.state = Some(state);
     }
 
-    /// Whether a node may still be overbooked after this step. `constraint_enforcer.rs` adds up a node's
-    /// reservations only after a change of the nodes, and leaves out the tasks that the same round starts.
+    /// Whether a node may still be overbooked after this step. `constraint_enforcer.rs` adds up a node's reservations only after a node has changed, and it ignores the tasks that the same round starts.
     fn needs_recount(&self, state: &ClusterState, action: &TaskAction) -> bool {
         let has_changed = |node: &Arc<Node>| {
             let before = self.state.as_ref().and_then(|before| before.nodes.get(&node.id));
@@ -174,7 +172,7 @@ fn has_same_settings(before: &ClusterState, now: &ClusterState) -> bool {
     cluster && networks.all(|(_, old, _)| old.is_none())
 }
 
-/// The service whose planning made this step. `None` for the steps of planners that skip no service.
+/// The service whose planning produced this step. `None` if the step comes from a planner that never skips services.
 fn service_of<'a>(state: &'a ClusterState, action: &'a TaskAction) -> Option<&'a String> {
     match action {
         TaskAction::Create(step) => Some(&step.service_id),

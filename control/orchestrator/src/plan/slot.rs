@@ -19,7 +19,7 @@ pub enum SlotState<'a> {
     /// The task has ended, and its restart policy does not allow a replacement. The task keeps the slot until
     /// the service changes.
     Finished(&'a Task),
-    /// All tasks in the slot are old and no longer wanted.
+    /// All tasks in the slot have been asked to stop.
     Vacant,
 }
 

@@ -46,9 +46,7 @@ fn max_attempts(service: &Service) -> u64 {
     policy.map_or(0, |p| p.max_attempts)
 }
 
-/// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or
-/// is on a node that is down. If that node comes back, the node's first assignments tell it to stop the
-/// container.
+/// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or is on a node that is down. If that node comes back, its first assignments make it stop the container.
 fn delete_removed(round: &mut Round, slot: &[&Task]) {
     for task in slot
         .iter()
@@ -98,8 +96,7 @@ fn prune_history<'a>(
             return;
         }
         let is_new = update != 0 && update == task.update;
-        // A completed job task normally still counts as wanted. It may be removed if it belongs to an earlier
-        // run of the job.
+        // A completed job task normally stays as the record that its slot is done. It may be removed if it belongs to an earlier run of the job.
         let is_done = is_completed(task) && task.job_iteration != service.job.map(|job| job.iteration);
         let past = is_done || !is_wanted(task) && (has_ended(task) || !is_assigned(task));
         if is_new || !past || task.desired_state >= TaskState::Remove as i32 {

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | waiting | nothing | the source has no earlier move under way |
 //! | copying | the source copies while the tasks run | the source has caught up, and no job uses the volumes |
-//! | stopping | the tasks are replaced; the new tasks get no node (`bars` in `volume_data/local.rs`) | no task is live on the source |
+//! | stopping | the tasks are replaced; the new tasks get no node (see `volume_data/local.rs`) | no task is live on the source |
 //! | sending | the source sends the rest | the target has it all on disk and in place |
 //! | moved | the new tasks go to the target; the source retains its data | |
 //! | failed | the new tasks go to the source; the target removes its copy | |
@@ -84,7 +84,7 @@ fn next_phase(state: &ClusterState, volume_move: &VolumeMove) -> Option<MovePhas
         MovePhase::Copying => {
             let has_caught_up =
                 volume_move.source.is_ready && volume_move.target.is_ready && state.is_ready(&volume_move.to);
-            // A job would lose its work if it were stopped.
+            // Wait for running jobs, because a job would lose its work if it were stopped.
             let is_over = has_caught_up && writers.all(|task| task.job_iteration.is_none());
             (is_over, MovePhase::Stopping)
         }
@@ -113,7 +113,7 @@ fn is_first_in_queue(state: &ClusterState, volume_move: &VolumeMove) -> bool {
     first.is_some_and(|first| first.id == volume_move.id)
 }
 
-/// Why the move cannot succeed any more.
+/// Returns the reason why the move can no longer succeed, or `None` if it still can.
 fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<String> {
     for (id, status) in [
         (&volume_move.to, &volume_move.target),
@@ -156,8 +156,7 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
         .or_else(|| group.unschedulable_reason(to, &[]))
 }
 
-/// Replaces each task that uses the volumes, whatever its restart policy says. A job that started just before
-/// the phase may finish.
+/// Replaces each task that uses the volumes, regardless of its restart policy. A job that started just before this phase is allowed to finish.
 fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [String]) {
     let state = round.state;
     for task in local::live_users(state, node_id, names)
@@ -172,7 +171,7 @@ fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [Strin
             .filter(|other| other.service_id == task.service_id && slot_key_of(other) == slot_key_of(task))
             .collect();
         round.set_desired_state(task, TaskState::Shutdown);
-        // A slot has two wanted tasks during an update with `start-first`. The slot needs only one new task.
+        // During an update with `start-first`, a slot has two tasks that should run. The slot needs only one new task.
         let has_successor = |other: &&Task| {
             is_wanted(other) && other.id != task.id && !round.touched.contains(other.id.as_str())
         };

@@ -113,7 +113,7 @@ pub struct TaskFilters<'a> {
     unpinned_on: Option<&'a str>,
     data: DataPlacement<'a>,
     state: &'a ClusterState,
-    /// Computed lazily, at the first node that is cut off, because it depends on all nodes.
+    /// Whether the task must avoid nodes that are cut off. Computed lazily when the first such node is checked, because the result depends on all nodes.
     avoids_cut_off: OnceCell<bool>,
     penalties: Option<&'a BTreeMap<&'a str, usize>>,
 }
@@ -160,12 +160,12 @@ impl<'a> TaskFilters<'a> {
         with_data.or_else(|| imported_services::pinned_node(self.state, task))
     }
 
-    /// Why the task's volumes rule out all nodes.
+    /// The reason why the task's volumes rule out all nodes, if they do.
     pub fn blocked_reason(&self) -> Option<&str> {
         self.data.blocked.as_deref()
     }
 
-    /// Why the task's volumes rule out this node.
+    /// The reason why the task's volumes rule out this node, if they do.
     pub fn exclusion_reason(&self, node_id: &str) -> Option<&str> {
         let bar = self.data.exclusions.iter().find(|bar| bar.node_id == node_id);
         self.blocked_reason().or(bar.map(|bar| bar.reason.as_str()))
@@ -240,7 +240,7 @@ impl<'a> TaskFilters<'a> {
                 max_replicas == 0 || (info.service_tasks(self.service_id) as u64) < max_replicas
             }
             Filter::Move => self.exclusion_reason(&node.id).is_none(),
-            // This filter depends on the task, not on the node: see [`TaskFilters::pin`].
+            // This filter depends on the task, not on the node: see [`TaskFilters::pinned_node`].
             Filter::Volume => true,
         }
     }

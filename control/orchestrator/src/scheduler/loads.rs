@@ -17,7 +17,7 @@ pub struct Loads {
     nodes: Records<Node>,
     tasks: Records<Task>,
     loads: Records<Load>,
-    /// [`Load::tasks`] and the id of each node.
+    /// An index of the nodes, sorted by [`Load::tasks`] and then by node id.
     order: SharedMap<(usize, String), ()>,
 }
 
@@ -77,7 +77,7 @@ impl Loads {
         self.order.insert((info.tasks, id.clone()), ());
     }
 
-    /// Returns `None` if the state has no such node.
+    /// Returns a node with its load, or `None` if the state has no such node.
     pub fn node_info<'a>(&self, state: &'a ClusterState, node_id: &str) -> Option<NodeInfo<'a>> {
         Some(NodeInfo {
             load: self.loads.get(node_id)?.clone(),
@@ -97,8 +97,7 @@ impl Loads {
     }
 }
 
-/// Whether two versions of a task are the same for [`NodeInfo::add`]. Most changes of a task only change its
-/// status.
+/// Whether two versions of a task put the same load on a node (see [`NodeInfo::add`]). Most changes of a task affect only its status.
 fn has_same_load(old: &Task, new: &Task) -> bool {
     (&old.node_id, &old.service_id, &old.generic, &old.ports)
         == (&new.node_id, &new.service_id, &new.generic, &new.ports)

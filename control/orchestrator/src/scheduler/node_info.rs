@@ -26,7 +26,7 @@ pub struct Load {
     pub memory: i64,
     pub generic: ResourcePool,
     pub host_ports: BTreeSet<(i32, u32)>,
-    /// The number of tasks on the node, without those that were told to stop.
+    /// The number of tasks on the node, excluding those that were asked to stop.
     pub tasks: usize,
     by_service: SharedMap<String, usize>,
 }
@@ -49,7 +49,7 @@ impl Deref for NodeInfo<'_> {
 }
 
 impl<'a> NodeInfo<'a> {
-    /// Returns `None` if the state has no such node.
+    /// Computes a node's load from its live tasks. Returns `None` if the state has no such node.
     pub fn new(state: &'a ClusterState, node_id: &str) -> Option<NodeInfo<'a>> {
         let node = state.nodes.get(node_id)?;
         let description = node.description.as_ref();

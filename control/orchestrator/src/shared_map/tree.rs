@@ -4,15 +4,13 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-/// A branch with more links is split. A write copies one branch for each level, so narrow branches make
-/// writes cheap.
+/// A branch with more than this many links is split. A write copies one branch for each level, so narrow branches make writes cheap.
 const MAX_CHILDREN: usize = 16;
 
 /// The leading bytes of a key, as integers.
 pub type Prefix = (u64, u64);
 
-/// A map key. A search compares prefixes, which are contiguous in memory, and reads a key only if its prefix
-/// is equal.
+/// A map key. A search compares the prefixes, which are contiguous in memory. It reads a key only if the prefixes are equal.
 pub trait Key: Ord {
     /// A smaller key must not have a greater prefix. A key and its borrowed form must have the same prefix.
     fn prefix(&self) -> Prefix;
@@ -140,7 +138,7 @@ where
     entry
 }
 
-/// Copies the node if it is a shared branch. `None` for an entry.
+/// Returns the branch for writing, after copying it if it is shared. Returns `None` if the node is an entry.
 fn branch_mut<K: Clone, V: Clone>(link: &mut Link<K, V>) -> Option<&mut Node<K, V>> {
     matches!(*link.node, Node::Branch(_)).then(|| Arc::make_mut(&mut link.node))
 }

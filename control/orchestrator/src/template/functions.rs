@@ -32,6 +32,8 @@ pub fn is_known(name: &str, is_payload: bool) -> bool {
     FUNCTIONS.contains(&name) || (is_payload && PAYLOAD_FUNCTIONS.contains(&name))
 }
 
+/// Calls the template function `name`.
+///
 /// # Errors
 /// The call failed. The error text is the same as in Go.
 pub fn call(
@@ -156,7 +158,7 @@ fn slice(arguments: &[Value]) -> Result<Value, String> {
     Ok(Value::Text(part.to_string()))
 }
 
-/// With more than two arguments, `eq` is true if the first argument equals any of the others.
+/// Implements the comparison functions. With more than two arguments, `eq` is true if the first argument equals any of the others.
 fn compare(name: &str, arguments: &[Value]) -> Result<bool, String> {
     use std::cmp::Ordering;
     let Some((first, others)) = arguments.split_first().filter(|(_, others)| !others.is_empty()) else {

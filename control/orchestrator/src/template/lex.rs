@@ -34,7 +34,7 @@ pub enum TokenKind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("template: expansion:{place}{reason}")]
+#[error("template: expansion:{position}{reason}")]
 pub struct TemplateError {
     /// The position of the error, formatted as `LINE: ` or `LINE:COLUMN: executing ... at <...>: `.
     pub(super) place: String,

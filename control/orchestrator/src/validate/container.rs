@@ -37,7 +37,7 @@ pub fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
     }
 }
 
-/// Follows swarmkit manager/controlapi/service.go `validateHealthCheck`.
+/// Checks the health check settings, like swarmkit manager/controlapi/service.go `validateHealthCheck`.
 fn health(config: &HealthConfig) -> Result<(), Rejection> {
     let times = [
         ("Interval", config.interval),

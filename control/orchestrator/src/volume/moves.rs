@@ -24,15 +24,14 @@ struct VolumeUser {
     volumes: BTreeSet<String>,
 }
 
-/// The tasks whose data is on one node: those that are live there, and the newest task of each slot that
-/// waits or has finished.
+/// The tasks whose data is on one node. These are the live tasks on the node, and the newest task of each slot that is waiting or has finished.
 pub struct VolumeUsers<'a> {
     state: &'a ClusterState,
     node_id: &'a str,
     users: Vec<VolumeUser>,
 }
 
-/// Volumes on one node that can only move together, because tasks link them.
+/// Volumes on one node that can only move together, because tasks mount several of them.
 pub struct MoveGroup<'a> {
     state: &'a ClusterState,
     node_id: &'a str,
@@ -101,8 +100,7 @@ impl<'a> VolumeUsers<'a> {
         real.flat_map(|user| &user.volumes).map(String::as_str).collect()
     }
 
-    /// The labelled directories that services use on the node. Includes those of services without tasks,
-    /// whose data could be on this node.
+    /// The labelled directories that services use on the node. Includes the directories of services without tasks, because their data could be on this node.
     pub fn dirs(&self) -> BTreeSet<&str> {
         let all = self
             .users
@@ -118,7 +116,7 @@ impl<'a> VolumeUsers<'a> {
         users.map(|user| user.task.service.name.as_str()).collect()
     }
 
-    /// Everything that moves with these volumes.
+    /// Finds all volumes and tasks that must move together with the volumes in `seeds`.
     pub fn group(&self, seeds: &[String]) -> MoveGroup<'a> {
         let mut volumes: BTreeSet<String> = seeds.iter().cloned().collect();
         let mut tasks = Vec::new();
@@ -163,8 +161,7 @@ fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<Stri
     names
 }
 
-/// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. Its data
-/// could be on any node, but its volumes still belong together.
+/// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. The service's data could be on any node, but its volumes still belong together.
 fn placeholder_task(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
     if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
         return None;
@@ -195,7 +192,7 @@ impl MoveGroup<'_> {
         running.map(|task| task.service.name.as_str()).collect()
     }
 
-    /// Why these volumes cannot move to any node.
+    /// Returns the reason why these volumes cannot move to any node, or `None` if they can move.
     pub fn failed_precondition(&self) -> Option<String> {
         if let Some(task) = self.undeclared_users.first() {
             let name = &task.service.name;
@@ -259,7 +256,7 @@ impl MoveGroup<'_> {
         {
             return Some(format!("{volume} has moved to {}", moved.hostname));
         }
-        // A move would replace the valid data with this leftover.
+        // The data on this node may be stale. A move would then overwrite the valid data.
         let to = local::only_node(self.state, volume)?;
         let is_leftover = self.tasks.iter().all(|task| task.id.is_empty());
         is_leftover.then(|| {
@@ -270,8 +267,7 @@ impl MoveGroup<'_> {
         })
     }
 
-    /// Why this node cannot take the volumes and their tasks. `earlier` are other groups that will move to
-    /// the same node.
+    /// Returns the reason why the node `to` cannot take the volumes and their tasks, or `None` if it can. `earlier` lists other groups that will move to the same node.
     ///
     /// A node that has not reported to a new leader yet is not refused. The planner waits for such a node.
     pub fn unschedulable_reason(&self, to: &Node, earlier: &[&MoveGroup]) -> Option<String> {
@@ -284,7 +280,7 @@ impl MoveGroup<'_> {
         let names = Vec::from_iter(self.volumes.iter().cloned());
         let there = users.group(&names);
         let mut there = there.tasks.iter().chain(&there.undeclared_users);
-        // A task that waits there for one of these volumes has no data of that name.
+        // A task on the target that only waits for one of these volumes is no conflict, because it has no data of that name.
         let is_waiting = |task: &Task| {
             let own = lookup::slot_volumes(state, task);
             !local::is_live(task) && own.iter().any(|record| record.node_id == self.node_id)

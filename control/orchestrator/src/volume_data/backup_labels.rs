@@ -32,9 +32,9 @@ const CLUSTER_IMAGES: [&str; 13] = [
     "scylla",
     "zookeeper",
 ];
-/// Substrings that identify such software anywhere in the last path component of an image name.
+/// Substrings that identify clustered software anywhere in the last path component of an image name.
 const CLUSTER_IMAGE_KEYWORDS: [&str; 4] = ["galera", "patroni", "repmgr", "spilo"];
-/// Options and variables that make MongoDB or MariaDB a member of such a cluster.
+/// Options and variables that make MongoDB or MariaDB a member of a cluster that replicates its own data.
 const CLUSTER_OPTIONS: [&str; 4] = [
     "--replSet",
     "MONGODB_REPLICA_SET_MODE=",
@@ -56,8 +56,7 @@ pub fn max_pause(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, PAUSE).unwrap_or(0)
 }
 
-/// Returns the reason if this task's volumes are excluded from backups and restores. Another task may still
-/// include them.
+/// Returns the reason why this task's volumes are excluded from backups and restores, if they are. Another task may still cause them to be backed up.
 pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     let spec = &service.spec;
     let name = &service.spec.name;

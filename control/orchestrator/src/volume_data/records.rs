@@ -1,7 +1,6 @@
 //! Decides which data a task starts on. The rule:
 //!
-//! > A task never starts on empty or older data while newer data of that volume is known, unless a user or
-//! the failover label > allows it.
+//! A task never starts on empty or older data while newer data of that volume is known, unless a user or the failover label allows it.
 //!
 //! Each volume has an id and a generation, like DRBD's generation identifiers. The managers store both in a
 //! [`VolumeRecord`](skep_model::VolumeRecord), and the node stores them in a marker beside the data.
@@ -9,7 +8,7 @@
 //! - `lookup.rs` finds the volumes of a task, and `group.rs` finds the volumes that belong together.
 //! - `decision.rs` implements the rule. `placement.rs` turns its result into a node, and `candidates.rs` into
 //!   a message for users. `data_choice.rs` applies a user's choice.
-//! - `assignments.rs` tells each node which markers to expect. `node.rs` runs on the node, and compares them
+//! - `assignments.rs` sends each node the markers to expect. `node.rs` runs on the node, and compares them
 //!   with the disk.
 //! - `apply/volume_records.rs` issues generations and stores the reports.
 

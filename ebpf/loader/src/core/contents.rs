@@ -39,7 +39,7 @@ pub(crate) use content_maps;
 
 macro_rules! contents {
     ($($field:ident $name:literal $key:ident $value:ident;)+) => {
-        /// Contents of all maps but those of published ports.
+        /// The contents of all maps except the maps of published ports.
         #[derive(Debug, Clone, Default, PartialEq)]
         pub struct Contents {
             $(pub $field: BTreeMap<$key, $value>,)+
@@ -48,9 +48,7 @@ macro_rules! contents {
 }
 content_maps!(contents);
 
-/// Computes the desired contents. `actual` has the endpoints that are in the kernel now. A task that has left
-/// its service keeps the VIP while both exist, so that replies of draining flows are still translated. `macs`
-/// has the MAC addresses of the interfaces of floating IPs.
+/// Computes the desired contents. `actual` has the endpoints that are in the kernel now. A task that has left its service keeps the VIP while both the task and the VIP exist, so that replies of draining flows are still translated. `macs` has the MAC addresses of the interfaces of floating IPs.
 pub fn contents(
     tables: &Tables,
     actual: &BTreeMap<EndpointKey, EndpointValue>,
@@ -127,8 +125,7 @@ fn network_order(address: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(address.octets())
 }
 
-/// A floating IP overrides an equal uplink address, because the holder also has it on its interface. If
-/// the interface has no MAC address, it is missing, and the node cannot hold the address.
+/// Builds the contents of `OWN_ADDRESSES`. A floating IP overrides an equal uplink address, because the active node also has the floating IP on its interface. An interface without an entry in `macs` is missing, so the node cannot become active for that floating IP.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
     let multihomed = if tables.uplinks.len() > 1 {
         OWN_MULTIHOMED

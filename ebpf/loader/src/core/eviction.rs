@@ -1,9 +1,7 @@
 //! Decides when the table of established flows is full, and which flows are then evicted. `datapath/flows.rs`
 //! removes them.
 //!
-//! Flows to published ports are evicted before all others, as long as they fill more than half of the table.
-//! A flow between containers is evicted only to make room for another flow between containers. Within either
-//! kind, flows are evicted in this order:
+//! Flows to published ports are evicted before all others, as long as they fill more than half of the table. A flow between containers is evicted only to free space for another flow between containers. Within either kind, flows are evicted in this order:
 //!
 //! 1. UDP flows from outside that exceed an eighth of the table, because anybody can forge them by the
 //!    million.
@@ -71,7 +69,7 @@ fn rank_victims(mut flows: Vec<Candidate>, count: usize, limit: usize) -> Vec<Ca
         return Vec::new();
     }
     let is_forgeable = |flow: &Candidate| flow.key.kind != FLOW_VIP && flow.key.protocol != TCP;
-    // Forged datagrams must not count against the connections of the client that they name.
+    // Forged datagrams must not count against the connections of the client whose address they spoof.
     let owner = |flow: &Candidate| (is_forgeable(flow), client(&flow.key));
     flows.sort_unstable_by_key(|flow| (owner(flow), flow.idle_s));
     let owners = flows.chunk_by(|one, other| owner(one) == owner(other));

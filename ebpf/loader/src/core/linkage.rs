@@ -14,8 +14,7 @@ const FUNCTION: u32 = 12;
 /// Bytes at the start of each type: its name, its kind with a count, and a size or another type.
 const HEADER_LEN: usize = 12;
 
-/// Returns a copy of `object` in which each function that takes a pointer is static. `None`: the object's BTF
-/// cannot be read.
+/// Returns a copy of `object` in which each function that takes a pointer is static. Returns `None` if the object's BTF cannot be read.
 pub fn without_global_contexts(object: &[u8]) -> Option<Vec<u8>> {
     let types = types(object)?;
     // The ids of types begin at 1.
@@ -58,7 +57,7 @@ fn types(object: &[u8]) -> Option<Vec<Type>> {
     Some(types)
 }
 
-/// The bytes that follow the head of a type. `None`: the kind is unknown.
+/// The number of bytes that follow a type's header, or `None` if the kind is unknown.
 fn tail(kind: u32, count: usize) -> Option<usize> {
     match kind {
         // Pointer; forward declaration, typedef, three qualifiers and function; float; type tag.

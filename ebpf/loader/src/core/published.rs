@@ -51,7 +51,7 @@ pub struct Group<'a> {
     pub ranked: Ranked,
 }
 
-/// The groups of all ports. Ports that are left out are added to `refused`.
+/// Groups all ports by service and address family. Ports that cannot be published are added to `refused`.
 pub fn groups<'a>(tables: &'a Tables, refused: &mut Vec<(u16, String)>) -> Vec<Group<'a>> {
     let mut ports = keyed(tables);
     let mut of_host = 0;

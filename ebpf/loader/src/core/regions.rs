@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 /// next sync, because a packet in flight may still read them.
 #[derive(Debug)]
 pub struct FreeList {
-    /// Length and first slot.
+    /// The free ranges, as pairs of length and first slot.
     free: BTreeSet<(u32, u32)>,
 }
 
@@ -26,8 +26,7 @@ impl FreeList {
         Self { free }
     }
 
-    /// Takes `length` slots and returns the first. The smallest gap that fits is used, so large gaps stay
-    /// whole.
+    /// Takes `length` slots and returns the first. The smallest gap that fits is used, so that large gaps are not fragmented.
     pub fn take(&mut self, length: u32) -> Option<u32> {
         if length == 0 {
             return Some(0);

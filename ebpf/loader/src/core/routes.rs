@@ -12,8 +12,7 @@ use skep_ebpf_common::{
 
 use crate::core::rows::{self, Candidate};
 
-/// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its
-/// routes for as long as searches visit it.
+/// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its routes for as long as flow searches may still reach that node.
 pub const ROUTE_TTL_S: u32 = 2 * SETTLE_TIME_S;
 
 /// The key of a flow's route, with `dedicated` unset. Returns `None` for a flow that must not create state on
@@ -34,8 +33,7 @@ pub fn route_key(key: &FlowKey, value: &FlowValue) -> Option<RouteKey> {
     })
 }
 
-/// Whether a route has expired. `mark` is the value of `MARKS` for the route's node, or 0. A node cannot
-/// announce while its agent is down, so its routes stay.
+/// Whether a route has expired. `mark` is the value of `MARKS` for the route's node, or 0. A node cannot announce while its agent is down, so its routes do not expire during that time.
 pub fn is_expired(route: &RouteValue, mark: u32, now_s: u32) -> bool {
     now_s > route.announced_s + ROUTE_TTL_S && mark != MARK_SILENT && now_s >= mark
 }
@@ -51,7 +49,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// `node` is this node.
+    /// Creates an empty cache for `tasks`. `node` is the index of this node.
     pub fn new(node: u32, tasks: &[TaskValue]) -> Self {
         let local = tasks.iter().zip(0..).filter(|(task, _)| task.node == node);
         Self {
@@ -62,11 +60,9 @@ impl Service {
         }
     }
 
-    /// The announcements for a flow of the local task with the address `task`, each with its receiver. Empty
-    /// unless the flow is displaced.
+    /// Builds the announcements for a flow of the local task with the address `task`, each with its receiver. Returns none unless the flow is displaced.
     ///
-    /// The receivers are the nodes that a packet may reach first: those of the row that rank above this node.
-    /// This node needs a route, too, if the row does not name the task.
+    /// The receivers are the nodes that a packet may reach first: the nodes in the row that rank above this node. This node also needs a route if the row does not list the task.
     pub fn announcements(
         &mut self,
         port: &PublishedValue,

@@ -9,12 +9,11 @@ pub use skep_ebpf_common::ranking::Candidate;
 use skep_ebpf_common::ranking::Ranking;
 use skep_ebpf_common::{NO_TASK, Row};
 
-/// Version of the algorithm that ranks tasks. A different one needs a new number: nodes must agree on every
-/// row.
+/// The version of the algorithm that ranks tasks. Any change to the algorithm needs a new number, because nodes must agree on every row.
 pub const ALGORITHM: u32 = 1;
 /// Bounds of `rows_log2`.
 pub const ROWS_LOG2: std::ops::RangeInclusive<u8> = 4..=14;
-/// Tasks one table can name.
+/// The max number of tasks that one table can refer to.
 pub const MAX_TASKS: usize = NO_TASK as usize;
 
 /// Builds all rows. `candidates` must be sorted by `task_hash`; rows hold indexes into it.

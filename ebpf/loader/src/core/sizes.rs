@@ -8,7 +8,7 @@ pub const BYTES_PER_FLOW: u64 = 229;
 /// The table size on the smallest nodes.
 pub const MIN_FLOWS: u32 = 131_072;
 const MAX_FLOWS: u32 = 1 << 23;
-/// The flow tables may have this part of a node's memory: 0.25 %.
+/// The flow tables may use one part in this many of a node's memory (0.25 %).
 const SHARE: u64 = 400;
 
 /// Size of the table of established flows on a node with this many bytes of memory.

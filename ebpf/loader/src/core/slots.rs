@@ -13,7 +13,7 @@ use skep_ebpf_common::{MAX_ROWS, MAX_TASKS, NO_ROWS, PublishedValue, TaskValue};
 use crate::core::published::{Group, Ranked};
 use crate::core::regions::FreeList;
 
-/// Rows that tables may take. The rest is for new tables, which are written beside the old ones.
+/// The max number of rows that current tables may use. The rest is reserved for new tables, which are written beside the old ones.
 const ROWS_IN_USE: u32 = MAX_ROWS / 4 * 3;
 
 /// The lists and tables that are in the arrays, each with its first slot.
@@ -36,13 +36,13 @@ impl Written {
 /// The first slot of a list or table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Slot {
-    /// The contents are there already.
+    /// The array already has the contents.
     Known(u32),
     /// The caller must write the contents.
     New(u32),
 }
 
-/// The arrays during one sync.
+/// Allocates slots in the arrays during one sync.
 #[derive(Debug)]
 pub struct Slots<'a> {
     pub written: Written,
@@ -53,7 +53,7 @@ pub struct Slots<'a> {
 }
 
 impl<'a> Slots<'a> {
-    /// `actual` has the ports in the kernel, whose slots must not be reused. `groups` is the desired state.
+    /// Creates the allocator for one sync. `actual` has the ports in the kernel, whose slots must not be reused. `groups` is the desired state.
     pub fn new<'b>(
         mut written: Written,
         actual: impl Iterator<Item = &'b PublishedValue> + Clone,
@@ -108,8 +108,7 @@ impl<'a> Slots<'a> {
     }
 }
 
-/// Prefers the tables with the most tasks, and then those that are already written. A single task needs no
-/// table.
+/// Chooses the tables that get space. Prefers the tables with the most tasks, and then tables that are already written. A service with a single task needs no table.
 fn choose<'a>(groups: &'a [Group<'_>], written: &Written) -> BTreeSet<&'a Ranked> {
     let all = groups.iter().map(|group| &group.ranked);
     let all: BTreeSet<&Ranked> = all.filter(|ranked| ranked.candidates.len() > 1).collect();

@@ -1,5 +1,4 @@
-//! Lists the interfaces that get the program `from_uplink`, and tells the program what kind of interface each
-//! is.
+//! Lists the interfaces that get the program `from_uplink`, and builds the map entries that describe each interface's kind.
 
 use std::collections::BTreeMap;
 

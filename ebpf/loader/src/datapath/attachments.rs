@@ -166,7 +166,7 @@ impl Datapath {
         if self.previous.take().is_some()
             && let Err(error) = self.reload()
         {
-            tracing::warn!(error = %chain(&error), "programs go on with a look at tables that are empty");
+            tracing::warn!(error = %chain(&error), "programs keep running with a needless lookup in the old, empty flow tables");
         }
     }
 

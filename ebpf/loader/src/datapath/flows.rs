@@ -166,7 +166,7 @@ fn expire(
 }
 
 impl Datapath {
-    /// Handles to the flow tables; they outlive this value.
+    /// Opens handles to the flow tables. The handles may outlive this `Datapath`.
     ///
     /// # Errors
     /// When the pinned maps cannot be opened.

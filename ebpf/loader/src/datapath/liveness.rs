@@ -1,5 +1,4 @@
-//! Records in the eBPF maps which nodes are dead, which nodes run without their agent, and which node holds
-//! each floating IP. The probe thread writes these changes at once, without a full sync of the tables.
+//! Records in the eBPF maps which nodes are dead, which nodes run without their agent, and which node is active for each floating IP. The probe thread writes these changes at once, without a full sync of the tables.
 
 use std::net::IpAddr;
 
@@ -23,7 +22,7 @@ impl std::fmt::Debug for Liveness {
 }
 
 impl Datapath {
-    /// Opens handles that can write marks and holders during a sync.
+    /// Opens handles that can write node marks and active nodes, even during a sync.
     ///
     /// # Errors
     /// When the pinned maps cannot be opened.
@@ -34,7 +33,7 @@ impl Datapath {
         })
     }
 
-    /// The clock of [`Liveness::hold`]: CLOCK_MONOTONIC in nanoseconds.
+    /// Reads CLOCK_MONOTONIC in nanoseconds. [`Liveness::hold`] uses this clock.
     ///
     /// # Errors
     /// When the clock cannot be read.
@@ -45,8 +44,7 @@ impl Datapath {
 }
 
 impl Liveness {
-    /// Marks a node as dead or alive. Look-ups skip a dead node's tasks, and its flows are refused. Marks
-    /// outlive the agent, so the caller must clear those in [`Liveness::marked`] that no probe confirms.
+    /// Marks a node as dead or alive. Lookups skip a dead node's tasks, and its flows are refused. Marks outlive the agent, so the caller must clear each mark in [`Liveness::marked`] that no probe confirms.
     ///
     /// # Errors
     /// When the map cannot be written.
@@ -70,7 +68,7 @@ impl Liveness {
         Ok(table::insert(&mut self.marks, "MARKS", node, MARK_SILENT)?)
     }
 
-    /// The nodes that are marked now.
+    /// Returns the nodes that are marked as dead, or as running without their agent.
     ///
     /// # Errors
     /// When the map cannot be read.
@@ -84,9 +82,7 @@ impl Liveness {
         Ok(nodes.filter(is_marked).collect())
     }
 
-    /// Records the holder through which the address's replies leave, if it is known. This node answers ARP
-    /// for the address until `until_ns` (see [`Datapath::monotonic_ns`]). Repeat the call within
-    /// [`skep_ebpf_common::HOLDER_TTL_S`], or replies fall back to their flow's entry node.
+    /// Records the active node of a floating IP, if it is known. The address's replies leave through that node. This node answers ARP for the address until `until_ns` (see [`Datapath::monotonic_ns`]). Repeat the call within [`skep_ebpf_common::HOLDER_TTL_S`], or replies fall back to their flow's entry node.
     ///
     /// # Errors
     /// When the map cannot be written.
@@ -109,13 +105,12 @@ impl Liveness {
         )?)
     }
 
-    /// Like [`Self::hold`], while the network may still route the address to another node. Each reply leaves
-    /// through the node that received the client's last packet.
+    /// Like [`Self::hold`], for the time when the network may still route the address to another node. Each reply then leaves through the node that received the client's last packet.
     ///
     /// # Errors
     /// When the map cannot be written.
     pub fn hold_in_transit(&mut self, address: IpAddr, until_ns: Option<u64>) -> Result<(), DatapathError> {
-        // The programs ignore a holder whose `updated_s` is old.
+        // The programs ignore an entry's node if `updated_s` is old.
         let value = HolderValue {
             node: 0,
             updated_s: 0,

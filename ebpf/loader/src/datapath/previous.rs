@@ -17,7 +17,7 @@ pub(super) struct PreviousLayout {
 }
 
 impl PreviousLayout {
-    /// Finds the newest such layout.
+    /// Finds the newest layout in `older` whose programs are still attached.
     pub fn find(older: &[PathBuf]) -> Result<Option<Self>, AttachError> {
         let mut found: Option<Self> = None;
         for pins in older {
@@ -38,7 +38,7 @@ impl PreviousLayout {
         Ok(found)
     }
 
-    /// The new programs must use the same hook during the upgrade, so that they run before the old ones.
+    /// The hook of the old programs. The new programs must use the same hook during the upgrade, so that they run first.
     pub fn hook(&self) -> Hook {
         self.hook
     }

@@ -31,7 +31,7 @@ impl Datapath {
     pub(super) fn publish(&mut self, tables: &Tables, report: &mut SyncReport) -> Result<(), DatapathError> {
         let mut groups = groups(tables, &mut report.refused);
         self.add_history(&mut groups)?;
-        // After an error nothing counts as written, and the next sync writes all anew.
+        // After an error, nothing counts as written, so the next sync rewrites everything.
         let written = std::mem::take(&mut self.written);
         let mut slots = Slots::new(written, self.maps.published.actual.values(), &groups);
         for group in &groups {
@@ -118,8 +118,7 @@ impl Datapath {
         }))
     }
 
-    /// Overwrites the old list in place, truncating the new list to its length. This is the last resort when
-    /// both lists do not fit. It ensures that no port keeps removed tasks.
+    /// Overwrites the old list in place, truncating the new list to the old list's length. This is the last resort if the array cannot hold both lists. It ensures that no port keeps removed tasks.
     fn overwrite(
         &mut self,
         group: &Group<'_>,

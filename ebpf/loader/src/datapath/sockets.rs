@@ -13,7 +13,7 @@ impl Datapath {
             if cgroup::is_attached(&self.pins, group) {
                 // The next sync retries and reports the problem.
                 if let Some(problem) = self.attach_group(group) {
-                    tracing::debug!(?problem, "programs on sockets stay those of the agent before");
+                    tracing::debug!(?problem, "the previous agent's socket programs stay attached");
                 }
             }
         }

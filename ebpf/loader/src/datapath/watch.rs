@@ -1,6 +1,4 @@
-//! Reports who talks to whom on this node while `skep flows` runs: loads the programs that report packets,
-//! reads their reports, and removes the programs again. See `ebpf/programs/src/bin/datapath/watch.rs` for
-//! which packets are reported.
+//! Samples the flows on this node while `skep flows` runs. Loads the sampling programs, reads their samples, and removes the programs again. `ebpf/programs/src/bin/datapath/watch.rs` decides which packets are sampled.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -27,7 +25,7 @@ pub struct FlowSample {
     pub ends: Option<(SocketAddr, SocketAddr)>,
     /// The task that was chosen for a virtual IP or a published port.
     pub task: Option<SocketAddr>,
-    /// VNI; 0: not known.
+    /// The network's VNI, or 0 if it is unknown.
     pub network: u32,
     /// The receiving interface.
     pub ifindex: u32,
@@ -137,7 +135,7 @@ impl Drop for Watch {
             match self.programs.clear_index(&slot) {
                 Ok(()) => {}
                 Err(error) if is_absent(&error) => {}
-                Err(error) => tracing::warn!(error = %chain(&error), "the programs go on telling of packets"),
+                Err(error) => tracing::warn!(error = %chain(&error), "cannot stop packet sampling"),
             }
         }
     }

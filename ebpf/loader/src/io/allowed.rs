@@ -24,9 +24,9 @@ type Prefix = (u32, AllowedKey);
 
 pub struct AllowedSets {
     map: LpmTrie<MapData, AllowedKey, u32>,
-    /// By number of the set.
+    /// The sets that are in the kernel, by set number.
     actual: BTreeMap<u32, BTreeSet<Prefix>>,
-    /// The number of each set, by the entries that it would have as set 0.
+    /// Maps the contents of each set to its number. The keys have their set number cleared, so that equal sets match.
     numbers: BTreeMap<BTreeSet<Prefix>, u32>,
 }
 
@@ -75,7 +75,7 @@ impl AllowedSets {
         Ok(number)
     }
 
-    /// Removes all other sets.
+    /// Removes all sets whose numbers are not in `used`.
     pub fn prune(&mut self, used: &BTreeSet<u32>) -> Result<(), MapsError> {
         self.numbers.retain(|_, number| used.contains(number));
         let unused = self.actual.keys().filter(|number| !used.contains(number));

@@ -14,7 +14,7 @@ use crate::io::object::{ObjectError, Program};
 /// The kernel mechanism that attaches programs to interfaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hook {
-    /// Kernel 6.6 and later.
+    /// tcx links, which need Linux 6.6 or later.
     Tcx,
     Clsact,
 }

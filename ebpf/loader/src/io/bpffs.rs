@@ -26,7 +26,7 @@ pub fn prepare(directory: &Path) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Names of the pins in a directory; none if there is no such directory.
+/// Lists the names of the pins in a directory. A missing directory gives an empty list.
 pub fn list(directory: &Path) -> Result<Vec<String>, FileError> {
     let names = fs::read_dir(directory).and_then(|entries| {
         let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
@@ -53,18 +53,18 @@ pub fn siblings(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     Ok(all.filter(|path| path != directory).collect())
 }
 
-/// The number in the name of a directory of pins.
+/// Parses the layout version from the name of a pin directory.
 pub fn version(directory: &Path) -> Option<u32> {
     let name = directory.file_name()?.to_str()?;
     name.strip_prefix('v')?.parse().ok()
 }
 
-/// Removes a pin; one that is gone already is fine.
+/// Removes a pin. A missing pin is not an error.
 pub fn remove(path: &Path) -> Result<(), FileError> {
     default_if_not_found(fs::remove_file(path)).on_file("remove pin", path)
 }
 
-/// Removes a directory without pins in it; one that is gone already is fine.
+/// Removes an empty directory. A missing directory is not an error.
 pub fn remove_directory(path: &Path) -> Result<(), FileError> {
     default_if_not_found(fs::remove_dir(path)).on_file("remove pin", path)
 }

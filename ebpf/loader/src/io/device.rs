@@ -19,7 +19,7 @@ pub enum DeviceError {
 /// Name of an interface.
 pub fn name(ifindex: u32) -> Result<String, DeviceError> {
     let mut buffer = [0_u8; libc::IF_NAMESIZE];
-    // SAFETY: the buffer has the size that if_indextoname(3) asks for.
+    // SAFETY: the buffer has the size that if_indextoname(3) requires.
     let found = unsafe { libc::if_indextoname(ifindex, buffer.as_mut_ptr().cast()) };
     if found.is_null() {
         return Err(DeviceError::Name {

@@ -14,10 +14,10 @@ use crate::tables::TableUsage;
 pub const ESTABLISHED: &str = "FLOWS";
 /// The table for UDP flows that exceed their sender's quota.
 const BUSY: &str = "HALF_OPEN_BUSY";
-/// In the order of [`HalfOpen`], and then [`BUSY`].
+/// The names of the half-open tables, in the order of [`HalfOpen`], followed by [`BUSY`].
 pub const HALF_OPEN: [&str; 4] = ["HALF_OPEN", "HALF_OPEN_UDP", "HALF_OPEN_VIP", BUSY];
 
-/// One of the tables.
+/// One flow table in the kernel.
 #[derive(Debug)]
 pub struct FlowTable {
     map: RawMap,
@@ -52,8 +52,7 @@ impl FlowTable {
         self.map.remove(bytes(key))
     }
 
-    /// Moves a flow to the table of established flows, if it is still open and there is room. Returns whether
-    /// it moved.
+    /// Moves a flow to the table of established flows, if the flow is still open and that table has space. Returns whether the flow moved.
     pub fn promote(&self, key: &FlowKey, established: &Self) -> Result<bool, RawMapError> {
         let Some(value) = self.get(key)?.filter(is_open) else {
             return Ok(false);
@@ -103,7 +102,7 @@ impl Pressure {
         RawMap::open(&pins.join("PRESSURE"), size_of::<u32>(), size_of::<u32>()).map(Self)
     }
 
-    /// The second of CLOCK_MONOTONIC; 0: never.
+    /// The time of the last failed insert, in seconds of CLOCK_MONOTONIC. 0 if no insert has failed.
     pub fn last_s(&self) -> Result<u32, RawMapError> {
         let mut second = [0; size_of::<u32>()];
         self.0.get(bytes(&0_u32), &mut second)?;
@@ -111,8 +110,7 @@ impl Pressure {
     }
 }
 
-/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow
-/// entries have changed, it also needs a converter in [`take`], and one in `flows::adopt` of the programs.
+/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow entries have changed, it also needs two converters: one in [`take`], and one in the programs' `flows::adopt`.
 pub fn is_readable(layout: u32) -> bool {
     layout == LAYOUT
 }
@@ -127,7 +125,7 @@ pub struct Taken {
     pub crowded: u64,
 }
 
-/// Copies the flows from another layout's directory. Existing entries are newer, so they are kept.
+/// Copies the flows from another layout's directory. Existing entries are newer, so they are not overwritten.
 pub fn take(from: &Path, established: &FlowTable, half_open: &HalfOpenTables) -> Result<Taken, RawMapError> {
     let mut taken = Taken::default();
     let [.., busy] = &half_open.0;

@@ -10,7 +10,7 @@ use crate::io::attach_point::Hook;
 const MIN_VERSION: (u32, u32) = (6, 1);
 /// First kernel with tcx links (commit e420bed02507).
 const TCX: (u32, u32) = (6, 6);
-/// Numbers of capability(7).
+/// The required capabilities, each with its number, name and purpose (capabilities(7)).
 const CAPABILITIES: [(u32, &str, &str); 2] = [
     (12, "CAP_NET_ADMIN", "attach programs to interfaces"),
     (39, "CAP_BPF", "load eBPF programs"),

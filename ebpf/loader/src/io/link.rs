@@ -23,7 +23,7 @@ struct Get {
     flags: u32,
 }
 
-/// The same for BPF_LINK_UPDATE.
+/// The head of `union bpf_attr` for BPF_LINK_UPDATE.
 #[repr(C)]
 #[derive(Default)]
 struct Update {
@@ -34,8 +34,7 @@ struct Update {
 }
 
 fn bpf<T>(command: libc::c_int, attributes: &mut T) -> io::Result<libc::c_long> {
-    // SAFETY: the attributes are a prefix of what the command reads, and outlive the call; the kernel takes
-    // the rest as zero.
+    // SAFETY: the attributes are a prefix of what the command reads, and outlive the call. The kernel treats the rest as zero.
     let result = unsafe {
         libc::syscall(
             libc::SYS_bpf,

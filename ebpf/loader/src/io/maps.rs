@@ -63,8 +63,7 @@ pub fn check(pins: &Path) -> Result<(), MapsError> {
     Ok(())
 }
 
-/// Takes over maps that open connections depend on from the directories of other layouts, if their entries
-/// have the same sizes.
+/// Takes over the maps that open connections depend on from other layouts. A map is taken over only if its keys and values have the same sizes.
 pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
     const SHARED: [&str; 2] = ["DIALED", "ROUTES"];
     for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {
@@ -104,7 +103,7 @@ macro_rules! tables {
                 Ok(0 $(+ self.$field.add(&desired.$field)?)+)
             }
 
-            /// Removes entries that are not wanted, in the opposite order. Returns how many.
+            /// Removes the entries that are not in `desired`, in the opposite order. Returns their number.
             pub fn prune(&mut self, desired: &Contents) -> Result<usize, MapsError> {
                 Ok(prune!(self desired $($field)+))
             }
@@ -170,12 +169,12 @@ impl Maps {
         Ok(())
     }
 
-    /// The node's own outer address, in network order; 0: none is known.
+    /// Stores the node's own outer address, in network order. 0 means that it is unknown.
     pub fn set_own_underlay(&mut self, address_be: u32) -> Result<(), MapsError> {
         set(&mut self.own_underlay, "OWN_UNDERLAY", 0, &[address_be])
     }
 
-    /// The port on which containers may read the node's metrics.
+    /// Stores the port on which containers may read the node's metrics.
     pub fn set_metrics_port(&mut self, port: Option<u16>) -> Result<(), MapsError> {
         let port_be = u32::from(port.unwrap_or(0).to_be());
         set(&mut self.metrics_port, "METRICS_PORT", 0, &[port_be])
@@ -206,12 +205,12 @@ impl Maps {
         set(&mut self.gate, "GATE", 0, &[1])
     }
 
-    /// Drops by number of their reason, summed over CPUs.
+    /// Returns the drop counts, indexed by reason and summed over all CPUs.
     pub fn drops(&self) -> Result<Vec<u64>, MapsError> {
         sums(&self.drops, "DROPS", DROP_SLOTS)
     }
 
-    /// Received, passed, redirected, dropped.
+    /// Returns the numbers of received, passed, redirected and dropped packets.
     pub fn counters(&self) -> Result<Vec<u64>, MapsError> {
         sums(&self.counters, "COUNTERS", COUNTER_SLOTS)
     }

@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 
-/// asm-generic/socket.h, Linux 5.14; not in every libc.
+/// The socket option from asm-generic/socket.h (Linux 5.14). Not every libc defines it.
 const SO_NETNS_COOKIE: libc::c_int = 71;
 
 #[derive(Debug, thiserror::Error)]

@@ -19,7 +19,7 @@ use crate::io::flows::HALF_OPEN;
 use crate::io::netns::{self, CookieError};
 use crate::io::program_cache;
 
-/// The output of `cargo xtask build-ebpf`. Empty in a debug build without it: see `build.rs`.
+/// The output of `cargo xtask build-ebpf`. It is empty in a debug build if that output is missing: see `build.rs`.
 pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT"));
 
 /// The kernel's own type information. The file is missing if the kernel was built without
@@ -49,7 +49,7 @@ pub enum ObjectError {
     Pin { program: &'static str, source: PinError },
     #[error("the eBPF object has no {0}")]
     Missing(&'static str),
-    #[error("have others go on in program {program}: {}", chain(source))]
+    #[error("set up the tail call to program {program}: {}", chain(source))]
     Continue { program: &'static str, source: MapError },
     #[error("load program {program}: {}", chain(source))]
     Program {
@@ -61,7 +61,7 @@ pub enum ObjectError {
 /// Checks that this build contains the eBPF programs.
 ///
 /// # Errors
-/// Names the command that builds them.
+/// The programs are missing. The message names the command that builds them.
 pub fn check_programs() -> Result<(), ObjectError> {
     OBJECT.first().map(drop).ok_or(ObjectError::NotBuilt)
 }
@@ -108,7 +108,7 @@ pub struct Source<'a> {
     pub max_flows: u32,
     /// Whether another layout's programs handle the packets until the gate opens.
     pub gated: bool,
-    /// Directory of another layout whose flows are looked up as well.
+    /// The pin directory of another layout, whose flows the programs also look up.
     pub flows_of: Option<&'a Path>,
 }
 
@@ -209,7 +209,7 @@ fn load_all(object: &mut Ebpf, pins: &Path, names: &[&'static str]) -> Result<()
     Ok(())
 }
 
-/// Uses one thread per program, because the verifier takes about 50 ms on the calling thread.
+/// Loads the programs with one thread each, because the verifier takes about 50 ms on the calling thread.
 fn load_in_parallel(object: &mut Ebpf, names: &[&'static str]) -> Result<(), ObjectError> {
     let mut programs: BTreeMap<String, &mut aya::programs::Program> = object
         .programs_mut()

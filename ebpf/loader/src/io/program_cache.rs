@@ -21,8 +21,7 @@ const PROGRAM: &str = "program_";
 const STAMP: &str = "build_";
 const TEMPORARY: &str = "lent_";
 
-/// The maps without a pin that attached programs use. `WATCH` must not keep a pin: the kernel clears it only
-/// when no handle is left.
+/// The maps that attached programs use but that have no pin. `WATCH` must not keep a pin, because the kernel clears it only when no handle is left.
 const UNPINNED: [&str; 15] = [
     "BULK",
     "FLOWS_BEFORE",
@@ -78,7 +77,7 @@ pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static
             Err(error) => tracing::warn!(error = %chain(&error), "the eBPF programs are loaded again"),
         }
     }
-    // In this order, no program is ever pinned beside the hash of another build.
+    // Remove the programs before the hash, so that no program is ever pinned beside the hash of another build.
     named(pins, PROGRAM)?.try_for_each(|pin| bpffs::remove(&pin))?;
     named(pins, STAMP)?.try_for_each(|old| bpffs::remove_directory(&old))?;
     bpffs::prepare(&stamp)?;

@@ -183,11 +183,11 @@ impl RawMap {
         )
     }
 
-    /// Reads one entry into `value`. `false`: there is none.
+    /// Reads one entry into `value`. Returns `false` if the key is absent.
     pub fn get(&self, key: &[u8], value: &mut [u8]) -> Result<bool, RawMapError> {
         assert_eq!((key.len(), value.len()), (self.key_size, self.value_size));
         let mut element = self.element(key, value.as_mut_ptr() as u64, 0);
-        // SAFETY: key and value have the sizes of the map's.
+        // SAFETY: the key and the value have the map's sizes.
         self.found("read", unsafe { call(LOOKUP, &mut element) })
     }
 
@@ -202,7 +202,7 @@ impl RawMap {
     pub fn add(&self, key: &[u8], value: &[u8]) -> Result<Added, RawMapError> {
         assert_eq!((key.len(), value.len()), (self.key_size, self.value_size));
         let mut element = self.element(key, value.as_ptr() as u64, NOEXIST);
-        // SAFETY: key and value have the sizes of the map's.
+        // SAFETY: the key and the value have the map's sizes.
         match unsafe { call(UPDATE, &mut element) } {
             Ok(()) => Ok(Added::Yes),
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(Added::Known),
@@ -211,11 +211,11 @@ impl RawMap {
         }
     }
 
-    /// Removes an entry. `false`: there is none.
+    /// Removes an entry. Returns `false` if the key is absent.
     pub fn remove(&self, key: &[u8]) -> Result<bool, RawMapError> {
         assert_eq!(key.len(), self.key_size);
         let mut element = self.element(key, 0, 0);
-        // SAFETY: the key has the size of the map's.
+        // SAFETY: the key has the map's key size.
         self.found("remove from", unsafe { call(DELETE, &mut element) })
     }
 
@@ -263,7 +263,7 @@ pub fn from_bytes<T: Pod>(bytes: &[u8]) -> T {
     unsafe { bytes.as_ptr().cast::<T>().read_unaligned() }
 }
 
-/// bpf(2).
+/// Calls bpf(2).
 ///
 /// # Safety
 /// `attributes` must be the beginning of `union bpf_attr` for this command, with valid addresses.

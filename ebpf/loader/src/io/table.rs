@@ -25,7 +25,7 @@ pub enum MapsError {
         found: (u32, u32),
         needed: (u32, u32),
     },
-    #[error("give {path} a second name: {source}")]
+    #[error("hard-link {path}: {source}")]
     Share { path: PathBuf, source: io::Error },
     #[error("open map {map}: {}", chain(source))]
     Open { map: &'static str, source: MapError },
@@ -67,7 +67,7 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
         Ok(())
     }
 
-    /// Writes what is missing or different. Returns how many.
+    /// Writes the entries that are missing or different. Returns their number.
     pub fn add(&mut self, desired: &BTreeMap<K, V>) -> Result<usize, MapsError> {
         let (written, _) = diff(&self.actual, desired);
         for (key, value) in &written {
@@ -76,7 +76,7 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
         Ok(written.len())
     }
 
-    /// Removes what is not wanted. Returns how many.
+    /// Removes the entries that are not in `desired`. Returns their number.
     pub fn prune(&mut self, desired: &BTreeMap<K, V>) -> Result<usize, MapsError> {
         let (_, removed) = diff(&self.actual, desired);
         for key in &removed {
@@ -86,7 +86,7 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
     }
 }
 
-/// A second handle to a map that is pinned.
+/// Opens another handle to a pinned map.
 pub fn open_pinned<K: Pod, V: Pod>(
     pins: &Path,
     name: &'static str,

@@ -35,13 +35,13 @@ pub enum TestRunError {
     },
 }
 
-/// A packet and how often it runs.
+/// A test packet, and how many times the program runs on it.
 #[derive(Debug, Clone)]
 pub struct TestPacket<'a> {
     pub bytes: &'a [u8],
-    /// Interface it arrives on.
+    /// The interface on which the packet arrives.
     pub ifindex: u32,
-    /// Payload bytes per segment; 0: one packet.
+    /// The payload bytes per GSO segment, or 0 for a single packet.
     pub segment_size: u32,
     pub repeat: u32,
 }
@@ -50,7 +50,7 @@ pub struct TestPacket<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Pass,
-    /// How (a `REDIRECT_` value), the interface, and for tunnels the VNI and the outer address.
+    /// The packet was redirected. `how` is a `REDIRECT_` value. For tunnels, `vni` and `remote` are the VNI and the outer address.
     Redirect {
         how: u32,
         ifindex: u32,

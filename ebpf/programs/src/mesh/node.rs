@@ -43,7 +43,7 @@ pub enum Action {
     /// Look for the flow on this node. Never the result of `mesh::decide`.
     #[default]
     Visit,
-    /// Deliver the packet to the task at which [`Node::has_flow`] found the flow.
+    /// Deliver the packet to the task that [`Node::has_flow`] found.
     Deliver,
     /// Open a flow at the task of [`Node::can_open`].
     Open,
@@ -53,7 +53,7 @@ pub enum Action {
     Miss,
     /// No task has the flow or can open it.
     Refuse,
-    /// The available tasks cannot tell the flow from another flow.
+    /// The flow is indistinguishable from another flow at every available task.
     Collision,
     /// Drop the packet, because the search has exceeded its rate limit.
     Throttle,

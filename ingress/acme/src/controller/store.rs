@@ -80,7 +80,7 @@ impl CertificateStore {
             .map(drop)
     }
 
-    /// Stores an order that is to be placed. The same names never have two orders.
+    /// Stores an order that has not been placed yet. There is at most one order per set of names.
     pub async fn create_order(&self, names: &Names, key: String, progress: &Progress) -> StoreResult {
         let title = title(names);
         let name = object_name("gateway-order", &title, title.as_bytes());
@@ -92,7 +92,7 @@ impl CertificateStore {
         self.create(PayloadKind::Secret, name, key, labels).await
     }
 
-    /// Stores an order's progress. Refused if another leader has changed the order meanwhile.
+    /// Stores an order's progress. Fails if another leader has changed the order meanwhile.
     pub async fn save_progress(&self, order: &Order, progress: &Progress) -> StoreResult {
         let mut spec = order.spec.clone();
         // The data cannot change, and need not be written to the log again.

@@ -15,7 +15,7 @@ use skep_orchestrator::state::ClusterState;
 
 use super::names::Names;
 
-/// The most names that Let's Encrypt allows in one certificate.
+/// The max number of names that Let's Encrypt allows in one certificate.
 const MAX_NAMES: usize = 100;
 
 /// The names of one certificate.
@@ -35,7 +35,7 @@ struct StackNames {
     routed: Names,
 }
 
-/// Builds the routing table without backends, which do not affect the names. `None`: the gateway is off.
+/// Builds the routing table without backends, which do not affect the names. Returns `None` if the gateway is off.
 pub fn routing_table(state: &ClusterState, previous: Option<&Table>) -> Option<Table> {
     let items = routes(state);
     let gateway = items.gateways.into_values().next()?;
@@ -89,7 +89,7 @@ pub fn desired_certificates(table: &Table) -> Vec<DesiredCertificate> {
     group_by_owner(&stacks)
 }
 
-/// A name that belongs to several stacks gets a certificate of its own.
+/// Groups the names into certificates by owner. A name that belongs to several stacks gets a separate certificate.
 fn group_by_owner(stacks: &BTreeMap<String, StackNames>) -> Vec<DesiredCertificate> {
     let owners = owners(stacks);
     let mut certificates = Vec::new();
@@ -119,8 +119,7 @@ fn group_by_owner(stacks: &BTreeMap<String, StackNames>) -> Vec<DesiredCertifica
     certificates
 }
 
-/// The owners of each name: the stacks that ask for it and have a route for it. If no stack has a route, all
-/// stacks that ask own it.
+/// The owners of each name: the stacks that request it and have a route for it. If no stack has a route, all requesting stacks own it.
 fn owners(stacks: &BTreeMap<String, StackNames>) -> BTreeMap<&str, BTreeSet<String>> {
     let routed: BTreeSet<&String> = stacks.values().flat_map(|requested| &requested.routed).collect();
     let mut owners: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();

@@ -34,7 +34,7 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// The readable certificates, except those whose names another certificate covers for longer.
+    /// The readable certificates, except those superseded by a certificate that covers their names and expires later.
     pub fn newest(&self) -> impl Iterator<Item = (&StoredCertificate, &Certificate)> {
         let by_name = self.by_name();
         self.readable().filter(move |(_, old)| {

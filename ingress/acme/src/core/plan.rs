@@ -21,7 +21,7 @@ const MAX_RENEWAL_QUERIES: usize = 5;
 pub struct PlanInput<'a> {
     /// Unix seconds.
     pub now: i64,
-    /// Directory of the ACME server; `None`: nothing is ordered.
+    /// The ACME server's directory URL, or `None` if ordering is off.
     pub server: Option<&'a str>,
     /// The desired certificates. No name is in two of them.
     pub desired: &'a [DesiredCertificate],
@@ -29,7 +29,7 @@ pub struct PlanInput<'a> {
     pub attempts: &'a [Attempt],
     pub inventory: &'a Inventory,
     pub renewals: &'a Renewals,
-    /// The Raft index that all reachable gateways have applied. `None`: there is no gateway.
+    /// The Raft index that all reachable gateways have applied, or `None` if there is no gateway.
     pub applied_index: Option<u64>,
 }
 
@@ -148,8 +148,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         self.is_covered(name, |stored| stored.acme.is_none())
     }
 
-    /// Sets of names that need an order. Names that are already in one of `orders` are omitted, so the others
-    /// do not wait for them.
+    /// The sets of names that need a new order. Names that are already in one of `orders` are omitted, so that they do not delay the other names.
     fn unordered(&self, orders: &[&Order]) -> Vec<Names> {
         let taken: BTreeSet<&String> = orders.iter().flat_map(|order| &order.names).collect();
         let sets = self.input.desired.iter().map(|desired| -> Names {
@@ -256,8 +255,7 @@ impl<'s, 'a> Planner<'s, 'a> {
             && (order.progress.is_in_flight() || is_within())
     }
 
-    /// A new leader does not know yet whether the server requested an early renewal. It keeps the order until
-    /// it has queried the server.
+    /// Whether the order may be an early renewal that the server requested. A new leader cannot know that until it has queried the server, so it keeps the order.
     fn may_be_renewing(&self, order: &Order, name: &str) -> bool {
         let is_unqueried = |stored: &StoredCertificate| {
             stored.version < order.version
@@ -291,7 +289,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         is_replaced || has_expired && !self.in_use.contains(stored.id.as_str())
     }
 
-    /// The certificates issued by the current ACME server. It can be queried only about these.
+    /// The certificates issued by the current ACME server, which has renewal info only for these.
     fn issued_by_server(&self) -> impl Iterator<Item = (&'a StoredCertificate, &'a Certificate)> + use<'a> {
         let server = self.input.server;
         let stock = self.input.inventory;

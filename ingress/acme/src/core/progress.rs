@@ -18,9 +18,9 @@ const MAX_ERROR_CHARS: usize = 1000;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {
-    /// Directory of the ACME server.
+    /// The ACME server's directory URL.
     pub server: String,
-    /// The order's URL. Empty unless the order can still be finished.
+    /// The order's URL. Empty unless the order is in flight.
     pub url: String,
     /// The time of the last attempt, in Unix seconds. 0 before the first attempt.
     pub tried_at: i64,

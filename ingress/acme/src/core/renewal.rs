@@ -12,7 +12,7 @@ pub type Renewals = BTreeMap<String, Renewal>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
-    /// The window for the renewal, in Unix seconds. `None`: the server suggests no window.
+    /// The renewal window in Unix seconds, or `None` if the server suggests none.
     pub window: Option<(i64, i64)>,
     /// When to query the server again, in Unix seconds.
     pub refresh_at: i64,

@@ -19,7 +19,7 @@ pub struct Server {
     pub url: String,
     /// The contact address for the account. If empty, the server gets none.
     pub email: String,
-    /// The roots for checking the server's own HTTPS certificate, in PEM. `None`: the host's roots are used.
+    /// The root certificates (PEM) that verify the server's HTTPS certificate. If `None`, the host's roots are used.
     pub roots: Option<Bytes>,
 }
 

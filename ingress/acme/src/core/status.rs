@@ -22,7 +22,7 @@ const QUEUED_MESSAGE: &str = "it waits for its turn: orders are limited, and nee
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CertificateList {
-    /// Directory of the ACME server, if certificates are ordered.
+    /// The ACME server's directory URL, if ordering is on.
     pub server: Option<String>,
     /// Why no certificates are ordered.
     pub obstacle: Option<String>,
@@ -35,7 +35,7 @@ pub struct CertificateRow {
     pub names: Vec<String>,
     /// The title by which `skep gateway certificate rm` finds the certificate.
     pub title: String,
-    /// `own`, `imported`, or the ACME server; empty: there is no certificate yet.
+    /// `own`, `imported`, or the ACME server. Empty if there is no certificate yet.
     pub from: String,
     /// RFC 3339.
     pub expires: Option<String>,
@@ -47,7 +47,7 @@ pub struct CertificateRow {
     pub next: Option<String>,
 }
 
-/// `now`: Unix seconds.
+/// Lists the certificates. `now` is in Unix seconds.
 pub fn certificates(state: &ClusterState, now: i64) -> CertificateList {
     let stock = read_inventory(state, &mut ParseCache::new());
     match gateway(state) {
@@ -62,7 +62,6 @@ pub fn certificates(state: &ClusterState, now: i64) -> CertificateList {
     }
 }
 
-/// `wanted`: as in [`super::plan::PlanInput`].
 fn build_list(
     inventory: &Inventory,
     wanted: &[DesiredCertificate],

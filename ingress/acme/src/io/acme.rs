@@ -270,7 +270,7 @@ impl Acme {
         Ok(())
     }
 
-    /// `request`: a CSR in DER.
+    /// Finalizes the order. `request` is a CSR in DER.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
@@ -279,7 +279,7 @@ impl Acme {
         self.order(url).await?.finalize_csr(request).await.map_err(failed)
     }
 
-    /// The chain in PEM. Only for an order that is [`OrderState::Issued`].
+    /// Downloads the certificate chain in PEM. The order must be [`OrderState::Issued`].
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
@@ -296,8 +296,7 @@ impl Acme {
         self.validating.remove(url);
     }
 
-    /// The server's suggested renewal window for a certificate, and the seconds until it should be queried
-    /// again. `None`: the server does not support ARI.
+    /// The server's suggested renewal window for a certificate, and the seconds until it should be queried again. Returns `None` if the server does not support ARI.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.

@@ -30,7 +30,7 @@ const MAX_ACK_AGE: Duration = Duration::from_secs(3);
 /// A longer gap between two calls means that this node was stopped or starved of CPU. Silence during the gap
 /// does not count against its peers.
 pub const STARVED_AFTER: Duration = Duration::from_millis(250);
-/// How long the report of an unmonitored observer is valid. Observers repeat their reports every second.
+/// How long a report stays valid if this node does not probe the observer that sent it. Observers repeat their reports every second.
 const REPORT_TTL: Duration = Duration::from_millis(2500);
 /// The silence after which a path fault is reported. It allows for several lost datagrams.
 const PATH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -177,7 +177,7 @@ impl FailureDetector {
         })
     }
 
-    /// When a datagram of this node was sent, if that is not too long ago.
+    /// When this node sent the datagram with this sequence number, or `None` if it is unknown or too old.
     fn sent_at(&self, boot: u64, sequence: u64, now: Duration) -> Option<Duration> {
         if boot != self.boot {
             return None;
@@ -297,7 +297,7 @@ impl FailureDetector {
             .collect();
         for (index, alive) in verdicts {
             if let Some(peer) = self.peers.get_mut(&index) {
-                // One mark can change the vote on another peer.
+                // Marking one peer can change the vote on another peer.
                 self.dirty |= peer.alive != alive;
                 peer.alive = alive;
                 peer.responsive_since = peer.responsive_since.filter(|_| alive);
@@ -393,7 +393,7 @@ impl FailureDetector {
             .collect()
     }
 
-    /// The marks, by node index.
+    /// Whether each peer is alive, by node index.
     pub fn alive(&self) -> BTreeMap<u32, bool> {
         self.peers
             .iter()
@@ -401,7 +401,7 @@ impl FailureDetector {
             .collect()
     }
 
-    /// The latest round-trip times of the peers that have answered, by node index.
+    /// The latest round-trip times of the peers that have responded, by node index.
     pub fn rtt(&self) -> BTreeMap<u32, Duration> {
         self.peers
             .iter()

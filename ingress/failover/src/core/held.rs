@@ -7,7 +7,7 @@ use std::fmt::{self, Display, Formatter};
 /// Why the holder last changed. The numbers are node indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Nobody has held it yet, as far as this node knows.
+    /// As far as this node knows, no node has held the address yet.
     Nobody,
     FirstHolder,
     LeaseEnded(u32),
@@ -34,14 +34,14 @@ impl Display for Reason {
     }
 }
 
-/// Who holds an address now, as far as this node knows.
+/// The current holder of an address's lease, as far as this node knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// Node index; None while nobody is known to hold it.
+    /// The holder's node index, or `None` if no holder is known.
     pub holder: Option<u32>,
     /// Unix time of the last change in milliseconds.
     pub since_unix_ms: u64,
-    /// Who held it before.
+    /// The previous holder.
     pub previous: Option<u32>,
     pub reason: Reason,
 }

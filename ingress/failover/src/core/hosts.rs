@@ -8,8 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The number of replies from which `CONFIRMED_TTL` applies. If the replies are ICMP errors, Linux sends a
-/// burst of six and then one per second (`icmp_ratelimit`).
+/// `CONFIRMED_TTL` applies after this many replies. If the replies are ICMP errors, Linux sends a burst of six and then one per second (`icmp_ratelimit`).
 const MIN_REPLIES: u32 = 4;
 const INITIAL_TTL: Duration = Duration::from_millis(250);
 const CONFIRMED_TTL: Duration = Duration::from_millis(1500);
@@ -19,7 +18,7 @@ const MAX_GAP: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub struct Hosts {
     replies: BTreeMap<u32, Replies>,
-    /// The marked peers whose host was last reported as up.
+    /// The peers that are marked as dead but whose host was last reported as up.
     reported_up: BTreeSet<u32>,
 }
 
@@ -47,8 +46,7 @@ impl Hosts {
         replies.up_until = now + ttl;
     }
 
-    /// Assumes that a peer's host is up until the first echo reply can arrive. This is for peers that this
-    /// node does not probe, because it sends them no echo packets before they are marked.
+    /// Assumes that a peer's host is up until the first echo reply can arrive. This is needed for peers that this node does not probe: they get no echo packets until they are marked as dead.
     pub fn expect(&mut self, peer: u32, now: Duration) {
         let replies = self.replies.entry(peer).or_default();
         replies.up_until = replies.up_until.max(now + INITIAL_TTL);

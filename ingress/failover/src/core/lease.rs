@@ -20,9 +20,7 @@
 //! address alone, if it can confirm that it is still connected ([`Environment::may_hold`]). If both nodes
 //! hold the address, the lower-ranked node gives up as soon as they reach each other.
 //!
-//! Changing the observers is safe if the majorities of the old and the new set share an observer. It is also
-//! safe if the old holder and the new claimant both reach some node. The reason is that every node adopts the
-//! newest configuration (epoch) that it hears of.
+//! Changing the observers is safe if the majorities of the old and the new set share an observer. It is also safe if the old holder and the new claimant can both reach the same node, because every node adopts the newest configuration (epoch) that it receives.
 //!
 //! - [`observer`] records which node an observer has granted an address to.
 //! - [`owner`] claims an address and hands it over, on a node that may hold it.

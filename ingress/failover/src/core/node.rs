@@ -1,6 +1,4 @@
-//! Decides what a node sends to the others, and builds the packets. Changes are sent at once and repeated;
-//! everything else is sent at regular intervals. `detector.rs` decides who is dead, and `lease.rs` decides
-//! who holds a floating IP.
+//! Decides what a node sends to its peers, and builds the packets. Changes are sent immediately and repeated. Everything else is sent at regular intervals. `detector.rs` decides which nodes are dead, and `lease.rs` decides which node holds a floating IP.
 //!
 //! This file combines all of a node's probe logic, with one clock and one outbox.
 
@@ -48,7 +46,7 @@ pub struct Node {
     next_round: Duration,
     next_broadcast: Duration,
     repeats: u8,
-    /// Parts to send, by receiver; a datagram without parts is a probe as well.
+    /// The parts to send, by receiver. A datagram without parts still counts as a probe.
     out: BTreeMap<u32, Vec<Part>>,
     events: Vec<Event>,
 }
@@ -257,7 +255,7 @@ impl Node {
         self.detector.monitored().any(|monitored| monitored == peer)
     }
 
-    /// Peers that may be gone.
+    /// The peers that are suspected or have missed recent probes.
     pub fn quiet(&self, now: Duration) -> Vec<u32> {
         self.detector
             .peers()
@@ -270,17 +268,17 @@ impl Node {
         self.detector.silences(now)
     }
 
-    /// The marks, by node index.
+    /// Whether each peer is alive, by node index.
     pub fn alive(&self) -> &BTreeMap<u32, bool> {
         &self.marks
     }
 
-    /// The latest round-trip times of the peers that have answered.
+    /// The latest round-trip times of the peers that have responded.
     pub fn rtt(&self) -> BTreeMap<u32, Duration> {
         self.detector.rtt()
     }
 
-    /// Who holds which address.
+    /// The lease status of each address.
     pub fn held(&self) -> BTreeMap<u32, Held> {
         self.leases.held()
     }

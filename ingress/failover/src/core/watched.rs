@@ -13,10 +13,10 @@ pub struct Peer {
     pub address: SocketAddr,
 }
 
-/// An address that one node at a time holds, as the managers committed it.
+/// The lease configuration of a floating IP, as committed by the managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Names the address in messages; never reused.
+    /// Identifies the address in messages. Indexes are never reused.
     pub index: u32,
     /// Rises with every change of owners or observers.
     pub epoch: u64,

@@ -10,7 +10,7 @@ use super::message::part::MAX_HASHES;
 /// the probe thread.
 const MAX_CHUNKS: u16 = 64;
 
-/// This node's own list, and those of the others.
+/// The lists of ended tasks of this node and of its peers.
 #[derive(Debug, Default)]
 pub struct Withdrawn {
     generation: u64,

@@ -42,7 +42,7 @@ impl EchoSocket {
             sent = self.socket.send_to(&ECHO_PAYLOAD, address);
         }
         if let Err(error) = sent {
-            debug!(%address, error = %chain(&error), "knock at a silent peer");
+            debug!(%address, error = %chain(&error), "send an echo packet to a silent peer");
         }
     }
 
@@ -53,10 +53,10 @@ impl EchoSocket {
         for _ in 0..BATCH {
             match self.socket.recv_from(&mut payload) {
                 Ok((length, from)) if payload[..length] == ECHO_PAYLOAD => responders.push(from),
-                Ok((length, from)) => debug!(%from, length, "not the answer to a knock"),
+                Ok((length, from)) => debug!(%from, length, "not an echo reply"),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                // A refusal has just arrived. The next call reads it from the queue of errors.
-                Err(error) => debug!(error = %chain(&error), "read the answer to a knock"),
+                // An ICMP error has just arrived. The next call reads it from the error queue.
+                Err(error) => debug!(error = %chain(&error), "read an echo reply"),
             }
         }
         responders
@@ -76,7 +76,7 @@ impl EchoSocket {
                 Err(errno) => {
                     let error = std::io::Error::from(errno);
                     if error.kind() != ErrorKind::WouldBlock {
-                        debug!(error = %chain(&error), "read who refused a knock");
+                        debug!(error = %chain(&error), "read the echo socket's error queue");
                     }
                     break;
                 }

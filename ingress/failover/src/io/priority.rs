@@ -3,7 +3,7 @@
 
 use std::io;
 
-/// The lowest of the real-time priorities: ahead of all ordinary threads, behind whatever else is real-time.
+/// The lowest real-time priority. It ranks above all ordinary threads and below other real-time threads.
 const REAL_TIME: libc::c_int = 1;
 const NICEST: libc::c_int = -20;
 
@@ -20,7 +20,7 @@ pub enum Class {
 /// priority.
 #[expect(unsafe_code, reason = "no crate offers these calls for one thread")]
 pub fn raise() -> Class {
-    // SAFETY: plain integers; 0 is the calling thread, and the parameter lives through the call.
+    // SAFETY: the arguments are plain integers, and `param` outlives the call. PID 0 is the calling thread.
     let real_time = unsafe {
         let mut param: libc::sched_param = std::mem::zeroed();
         param.sched_priority = REAL_TIME;
@@ -29,7 +29,7 @@ pub fn raise() -> Class {
     if real_time == 0 {
         return Class::RealTime;
     }
-    // SAFETY: plain integers; on Linux the nice value is one of the thread, and 0 is the calling one.
+    // SAFETY: the arguments are plain integers. On Linux, the nice value is per thread, and 0 is the calling thread.
     let nice = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICEST) };
     if nice == 0 {
         Class::Nice

@@ -10,8 +10,7 @@ use std::os::fd::AsFd;
 use nix::errno::Errno;
 use nix::sys::socket::{setsockopt, sockopt};
 
-/// In bytes; the kernel doubles the value. That is enough for more than 1,000 dead nodes. Memory is used only
-/// while datagrams wait.
+/// The buffer size in bytes, which the kernel doubles. It is enough for more than 1,000 dead nodes. Memory is used only while datagrams are queued.
 const SIZE: usize = 8 << 20;
 
 /// A process without `CAP_NET_ADMIN` gets at most `net.core.wmem_max`.

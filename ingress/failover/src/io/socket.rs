@@ -49,11 +49,11 @@ pub struct ProbeConfig {
 pub struct Probe {
     /// Whether each peer is alive, by node index. A marked peer has `false`.
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
-    /// The marked peers whose kernel still answers: only their agent is away.
+    /// The peers that are marked as dead but whose kernel still responds. Only their agent is down.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
-    /// Latest round-trip time of every peer that has answered; renewed with each round of probes.
+    /// The latest round-trip time of every peer that has responded. Updated after each round of probes.
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
-    /// By index of the lease: who holds the address.
+    /// The status of each lease, by lease index.
     pub held: watch::Receiver<Arc<BTreeMap<u32, Held>>>,
     /// The hashes of the tasks that each node reports as ended.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,

@@ -185,7 +185,7 @@ impl Prober {
     /// Handles pending datagrams. Returns how long to wait before the next read.
     fn receive(&mut self, socket: &Datagrams) -> Duration {
         self.tick();
-        // One byte more than a datagram may have, so that a longer one is not mistaken for a valid one.
+        // The buffer has one extra byte, so that a truncated datagram is not mistaken for a valid one.
         let mut buffer = [0; MAX_LEN + 1];
         for _ in 0..BATCH {
             match socket.receive(&mut buffer) {
@@ -305,7 +305,7 @@ impl Prober {
         if !std::mem::take(&mut self.has_changes) {
             return;
         }
-        // Before the marks, so that no reader takes a silent peer for a dead one.
+        // Publish the silent peers first, so that no reader mistakes a silent peer for a dead one.
         replace(&self.outputs.silent, self.hosts.up());
         replace(&self.outputs.alive, self.node.alive());
         replace(&self.outputs.withdrawn, &self.node.withdrawn());

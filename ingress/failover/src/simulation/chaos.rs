@@ -38,7 +38,7 @@ fn start(seed: u64) -> Sim {
     sim
 }
 
-/// One more fault, or the end of one.
+/// Injects a random fault, or ends one.
 fn misfortune(sim: &mut Sim, count: u32) {
     let node = 1 + sim.chance.below(count.into()) as u32;
     let other = 1 + sim.chance.below(count.into()) as u32;
@@ -109,7 +109,7 @@ fn recover(sim: &mut Sim) {
         sim.seed,
         sim.log.join("\n")
     );
-    // An owner that did not take it is asked again after five seconds; then it has settled, too.
+    // An owner that refused a transfer gets another offer after five seconds. The failback delay has passed by then.
     let first: Vec<u32> = sim.lease.owners.iter().copied().take(1).collect();
     sim.until_held_by(&first, ms(12_000));
     sim.run(ms(1500));

@@ -12,7 +12,7 @@ use crate::core::lease::LEASE;
 const OLD: [u8; 32] = [0; 32];
 const NEW: [u8; 32] = [1; 32];
 
-/// What nodes are told, one after the other: the first key signs.
+/// The key lists that the nodes receive, in order. The first key of each list signs.
 const STEPS: [&[[u8; 32]]; 3] = [&[OLD, NEW], &[NEW, OLD], &[NEW]];
 
 /// Five nodes, of which the first holds the address.
@@ -29,7 +29,7 @@ fn tell(sim: &mut Sim, index: u32, keys: &[[u8; 32]]) {
     sim.inform(index);
 }
 
-/// All steps; in each, nodes hear of it in any order, up to 300 ms apart.
+/// Runs all rotation steps. The nodes receive each step in random order, up to 300 ms apart.
 fn change(sim: &mut Sim, nodes: &[u32]) {
     for keys in STEPS {
         let mut order = nodes.to_vec();
@@ -46,7 +46,7 @@ fn change(sim: &mut Sim, nodes: &[u32]) {
 fn a_new_key_marks_no_living_node_and_ends_no_lease() {
     for seed in seeds(12) {
         let mut sim = settled(seed);
-        // A link to another continent, and datagrams that wait for a CPU.
+        // Simulate an intercontinental link, and scheduling delays.
         sim.delay = (100, [1500, 60_000][seed as usize % 2]);
         sim.late = (0, [1500, 20_000][seed as usize / 2 % 2]);
         sim.run(ms(2000));
@@ -69,7 +69,7 @@ fn a_node_that_dies_during_the_change_is_marked_and_comes_back_with_the_old_key(
         let begin = sim.now;
         change(&mut sim, &[2, 3, 4, 5]);
         assert_eq!(Vec::from_iter(sim.marked_ever.clone()), [1], "seed {seed}");
-        // It knows what it knew: nobody hears it, and it hears nobody.
+        // The node restarts with the old key, so it and its peers reject each other's packets.
         sim.set(1, State::Up);
         sim.run(ms(3000));
         assert_eq!(sim.holders(), [2], "seed {seed}");
@@ -78,7 +78,7 @@ fn a_node_that_dies_during_the_change_is_marked_and_comes_back_with_the_old_key(
             sim.machines[&1].marks.is_empty(),
             "seed {seed}: it is the one that is cut off"
         );
-        // Its session with the managers tells it the new one.
+        // The node receives the new key through its session with the managers.
         tell(&mut sim, 1, &[NEW]);
         sim.run(ms(1000));
         for index in 1..=5 {
@@ -96,7 +96,7 @@ fn who_knows_only_the_old_key_is_heard_until_the_last_step() {
             tell(&mut sim, index, keys);
         }
         sim.run(ms(100));
-        // Node 5 hears the others as long as they sign with the old one.
+        // Node 5 accepts its peers' packets as long as they sign with the old key.
         sim.run(ms(1500));
         let is_marked = sim.machines[&1].marks.contains(&5);
         assert_eq!(is_marked, step > 0, "step {step}");

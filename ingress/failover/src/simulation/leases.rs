@@ -9,14 +9,14 @@ use super::sim::{ADDRESS, Sim, State, ms};
 use crate::core::held::Reason;
 use crate::core::lease::LEASE;
 
-/// A take-over's bound.
+/// The max duration of a failover.
 const TAKE_OVER: Duration = LEASE.saturating_add(ms100());
 
 const fn ms100() -> Duration {
     Duration::from_millis(100)
 }
 
-/// A swarm in which the first owner holds.
+/// A swarm in which the first owner holds the address.
 fn settled(seed: u64, count: u32, owners: &[u32], observers: &[u32]) -> Sim {
     let mut sim = Sim::new(seed, count, owners, observers);
     sim.until_held_by(&owners[..1], ms(1500));
@@ -61,7 +61,7 @@ fn the_best_living_owner_takes_over_within_a_lease_and_a_little() {
                 (Some(1), Some(3), reason)
             );
         }
-        // Back for good, the first owner gets it again, and nobody misses a moment.
+        // Once the first owner is stable again, it gets the address back without a gap.
         sim.set(3, State::Up);
         let begin = sim.now;
         sim.until_held_by(&[3], ms(7000));
@@ -79,8 +79,7 @@ fn holder_and_another_node_die_at_once() {
         sim.set(2, State::Dead);
         sim.set(other, State::Dead);
         let next = if other == 4 { 5 } else { 4 };
-        // The others come to miss the dead one at different moments: two may claim at once, and a worse one
-        // be first.
+        // The peers detect the failure at different times. Two may claim at once, and the lower-ranked one may win first.
         sim.until_held(TAKE_OVER + ms(50));
         sim.until_held_by(&[next], ms(200));
     }
@@ -111,7 +110,7 @@ fn a_holder_that_is_cut_off_gives_up_at_its_leases_end() {
         sim.run(LEASE);
         assert!(!sim.holders().contains(&1), "seed {seed}");
         sim.until_held_by(&[2], ms(100));
-        // Long enough to be missed.
+        // Wait until the peers suspect the node.
         sim.run(ms(700));
         sim.heal();
         sim.run(ms(2000));
@@ -127,7 +126,7 @@ fn a_move_hands_over_without_a_moment_in_which_nobody_holds() {
         sim.loss_percent = seed % 4 * 10;
         let begin = sim.now;
         sim.commit(&[2, 1, 3], &[1, 2, 3]);
-        // Nodes learn of it in any order, some much later.
+        // Nodes receive the change in random order, some much later.
         let mut order = [1, 2, 3, 4, 5];
         sim.chance.shuffle(&mut order);
         for index in order {
@@ -211,7 +210,7 @@ fn new_observers_take_over_from_the_old_ones_without_a_gap() {
         sim.run(ms(1000));
         assert_eq!(sim.holders(), [1], "seed {seed}");
         assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
-        // The old ones do not count any more.
+        // The old observers no longer count.
         sim.set(3, State::Dead);
         sim.set(1, State::Dead);
         sim.until_held_by(&[2], TAKE_OVER);
@@ -240,7 +239,7 @@ fn of_two_the_survivor_holds_alone_if_it_is_connected() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 2, &[1, 2], &[1, 2]);
         let begin = sim.now;
-        // The other one's death is no reason to let go.
+        // The holder keeps the address when the other node dies.
         sim.set(2, State::Dead);
         sim.run(ms(2000));
         assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");

@@ -8,13 +8,12 @@ use proptest::prelude::*;
 use super::sim::{Sim, State, ms};
 use crate::core::path_fault::Silence;
 
-/// A lost node is missed after 450 ms when it was heard regularly, of which two rounds may be missing, plus
-/// the reports.
+/// The max time to mark a dead node: the timeout of 450 ms, plus up to two rounds of probes and the peers' reports.
 const BOUND: Duration = Duration::from_millis(700);
 
 const NOBODY: [u32; 0] = [];
 
-/// Nodes that know each other, with one delay for all.
+/// A swarm without faults in which all links have the same delay.
 fn calm(count: u32, delay_ms: u64, lead_ms: u64) -> Sim {
     let mut sim = Sim::new(u64::from(count) * 1000 + delay_ms, count, &[], &[]);
     sim.delay = (delay_ms * 1000 + 100, delay_ms * 1000 + 2000);
@@ -121,7 +120,7 @@ fn in_a_large_swarm_a_lot_may_die_at_once() {
 #[test]
 fn ended_tasks_are_told_to_all_and_told_again_to_who_missed_it() {
     let mut sim = calm(20, 1, 2500);
-    // What overtakes another is not taken, and told again later.
+    // Use a fixed delay, because reordered datagrams are dropped and only resent later.
     sim.delay = (1000, 1000);
     sim.split(&BTreeSet::from([9]));
     sim.machine(1).config.withdrawn = (0..300).collect();
@@ -149,7 +148,7 @@ proptest! {
     #[test]
     fn nobody_is_marked_while_all_are_well(count in 2u32..7, delay in 0u64..100, late in 0u64..80) {
         let mut sim = calm(count, delay, 0);
-        // Whoever waits for a CPU now and then is not dead.
+        // Occasional scheduling delays must not get a node marked.
         sim.late = (0, late * 1000);
         for _ in 0..20 {
             sim.run(ms(200));

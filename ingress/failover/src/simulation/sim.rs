@@ -11,7 +11,7 @@ use crate::core::node::{Event, Node};
 use crate::core::path_fault::Silence;
 use crate::core::watched::{Lease, Peer, Watched};
 
-/// The one address of all tests.
+/// The index of the floating IP that all tests use.
 pub const ADDRESS: u32 = 7;
 
 pub fn ms(milliseconds: u64) -> Duration {
@@ -57,11 +57,11 @@ impl Chance {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     Up,
-    /// Keeps its memory and its incoming datagrams, does nothing; its kernel goes on.
+    /// The agent is paused. It keeps its memory and its incoming datagrams, and the kernel keeps running.
     Stopped,
-    /// The agent is gone; its kernel answers until the lease ends.
+    /// The agent is gone. The kernel responds until the lease ends.
     Killed,
-    /// Nothing is left.
+    /// The host is down.
     Dead,
 }
 
@@ -85,19 +85,19 @@ pub struct Machine {
     pub node: Node,
     pub state: State,
     environment: Outside,
-    /// Local clock: ahead by this, and faster by so many millionths.
+    /// The offset of the local clock from global time. `drift_ppm` is its rate error.
     ahead: Duration,
     drift_ppm: i64,
-    /// Datagrams as they came.
+    /// The received datagrams, in order of arrival.
     inbox: Vec<Vec<u8>>,
     wake: Duration,
-    /// What the kernel was told, in global time.
+    /// The lease expiry that was written to the kernel, in global time.
     kernel_until: Option<Duration>,
     handed_to: BTreeSet<u32>,
     pub marks: BTreeSet<u32>,
-    /// What it was told,
+    /// The latest configuration sent to the node.
     pub config: Watched,
-    /// and whether it has heard of it: one that is stopped has not.
+    /// Whether the node has applied `config`. A stopped node does so only after it resumes.
     is_heard: bool,
 }
 
@@ -130,11 +130,11 @@ pub struct Sim {
     /// How late a machine wakes up, in microseconds.
     pub late: (u64, u64),
     pub lease: Lease,
-    /// More than one holder is what the two-observer rule allows.
+    /// Whether two holders are allowed, as in a partition with only two observers.
     pub may_be_two: bool,
-    /// Who held, when it changed.
+    /// Each change of the holders, with its time.
     pub history: Vec<(Duration, Vec<u32>)>,
-    /// Who was marked at any time.
+    /// The nodes that were ever marked as dead.
     pub marked_ever: BTreeSet<u32>,
     pub log: Vec<String>,
 }
@@ -215,7 +215,7 @@ impl Sim {
         self.machines.get_mut(&index).unwrap()
     }
 
-    /// Which ways to others do not work, as a node sees it.
+    /// The broken paths to other nodes, as seen by the node `index`.
     pub fn silences(&self, index: u32) -> BTreeMap<u32, Silence> {
         let machine = &self.machines[&index];
         machine.node.silences(machine.local(self.now))
@@ -261,7 +261,7 @@ impl Sim {
         machine.wake = now;
     }
 
-    /// Commits a new epoch; nodes learn of it one by one, within `spread` microseconds.
+    /// Commits a new epoch. Nodes receive it only through `inform`.
     pub fn commit(&mut self, owners: &[u32], observers: &[u32]) {
         self.lease.epoch += 1;
         self.lease.owners = owners.to_vec();
@@ -269,7 +269,7 @@ impl Sim {
         self.note(format!("{:?}", self.lease));
     }
 
-    /// A node is told what is committed, and what else has changed in its configuration.
+    /// Sends a node the committed lease and any other changes to its configuration.
     pub fn inform(&mut self, index: u32) {
         let now = self.now;
         let lease = self.lease.clone();
@@ -301,7 +301,7 @@ impl Sim {
         self.cut.clear();
     }
 
-    /// Runs for so long; every moment is checked.
+    /// Advances the simulation by `time`, and checks the invariants at every step.
     pub fn run(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
@@ -411,7 +411,7 @@ impl Sim {
         }
     }
 
-    /// Whose view is valid now.
+    /// The nodes whose lease is currently valid in their kernel.
     pub fn holders(&self) -> Vec<u32> {
         let holds = |machine: &Machine| machine.kernel_until.is_some_and(|until| until > self.now);
         let holders = self.machines.iter().filter(|(_, machine)| holds(machine));
@@ -449,7 +449,7 @@ impl Sim {
         }
     }
 
-    /// Runs until the holders are these; how long that took.
+    /// Runs until exactly these nodes hold the address. Returns the elapsed time.
     pub fn until_held_by(&mut self, holder: &[u32], timeout: Duration) -> Duration {
         let begin = self.now;
         while self.holders() != holder {
@@ -464,7 +464,7 @@ impl Sim {
         self.now - begin
     }
 
-    /// The longest time without a holder since a moment.
+    /// The longest period without a holder after the time `since`.
     pub fn longest_gap(&self, since: Duration) -> Duration {
         let mut longest = Duration::ZERO;
         for (at, (begin, holders)) in self.history.iter().enumerate() {

@@ -17,9 +17,7 @@ pub struct Consumer {
 
 /// Returns the positions of the entries to evict, so that the others use at most `limit` bytes.
 ///
-/// A client's share is half of `limit` divided by the number of clients. Without the halving, among a
-/// thousand addresses that each hold one idle connection, a browser that loads a page would be the only
-/// client above its share.
+/// A client's share is half of `limit` divided by the number of clients. The halving protects ordinary clients. Without it, if a thousand addresses each held one idle connection, only a browser that loads a page would exceed its share.
 pub fn evict(consumers: &[Consumer], limit: u64) -> Vec<usize> {
     let mut used = HashMap::<Source, u64>::new();
     for consumer in consumers {

@@ -47,7 +47,7 @@ pub struct Origin<'a> {
     pub server: &'a HeaderValue,
 }
 
-/// Changes the headers of a request, whose target must be a path already.
+/// Edits the headers of a request. The request's target must already be a path.
 ///
 /// pingora's own methods parse each name again, and keep a second list of names as the client spelled them.
 /// This function drops that list, so tasks always get names in lower case, as in HTTP/2.

@@ -28,7 +28,7 @@ use context::Middleware;
 
 type Build = fn(&Options<'_>, &Settings) -> Result<Arc<dyn Middleware>, String>;
 
-/// All kinds of middleware except `chain`, which is only a list of other middlewares (see [`shelf`]).
+/// All kinds of middleware except `chain`, which is only a list of other middlewares (see [`registry`]).
 const KINDS: &[(&str, Build)] = &[
     ("addprefix", paths::add_prefix),
     ("basicauth", basic_auth::build),
@@ -64,7 +64,7 @@ pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>
     let prefix = format!("{kind}.");
     let options = Options::new(fields, &prefix);
     let middleware = build(&options, settings)?;
-    // An unread option is an error, because the user may rely on it to keep somebody out.
+    // An unread option is an error, because the user may rely on it for access control.
     let is_needed = |key: &&str| {
         let found =
             known_labels::find(&format!("traefik.http.middlewares.x.{key}")).map(|found| found.label.support);

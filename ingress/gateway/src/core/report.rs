@@ -49,7 +49,7 @@ pub struct TlsHosts {
     pub names: Vec<String>,
     /// Whether the names come from `tls.domains`, which asks for a single certificate for all of them.
     pub is_one: bool,
-    /// Those of `names` that the router's rule may match.
+    /// The entries of `names` that the router's rule may match.
     pub routed: Vec<String>,
     /// The names that need a certificate from the user: wildcards (which need a DNS challenge), addresses,
     /// and names without a dot.

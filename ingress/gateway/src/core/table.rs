@@ -58,7 +58,7 @@ pub enum RouteDecision<'a> {
 }
 
 impl Table {
-    /// Builds the table. Unchanged parts are taken from `former`, with their counters.
+    /// Builds the table. Unchanged parts are reused from the previous table, with their counters.
     pub fn new(feed: &Feed, former: Option<&Table>) -> Table {
         let former_catalog = former.map(|table| &table.catalog);
         let mut catalog = Catalog::new(feed, former_catalog);

@@ -26,7 +26,7 @@ const BULK_CHUNK_SIZE: usize = 16 * 1024;
 /// Tracks the body chunks of one connection or HTTP/2 request.
 pub struct BodyTracker {
     pub account: Arc<MemoryAccount>,
-    /// The number of live [`UnsentGuard`] guards.
+    /// The number of live [`UnsentGuard`]s.
     unsent: AtomicUsize,
     /// Whether the last chunk had at least [`BULK_CHUNK_SIZE`] bytes.
     is_bulk: AtomicBool,

@@ -71,7 +71,7 @@ impl Default for Tasks {
 }
 
 impl Tasks {
-    /// Tasks that were already in `former` keep their counters.
+    /// Tasks that were already in the previous feed keep their counters.
     pub fn new(feed: &Feed, former: &Tasks) -> Tasks {
         let hasher = RandomState::new();
         let ids = feed.services.iter().flat_map(|service| {

@@ -55,7 +55,7 @@ pub enum CertificateCommand {
 }
 
 /// # Errors
-/// When a file cannot be used, or the agent cannot be reached or refuses.
+/// Fails if a file is invalid, or if the agent is unreachable or rejects the request.
 pub async fn run(command: CertificateCommand) -> anyhow::Result<()> {
     match command {
         CertificateCommand::Set { name, cert, key } => {
@@ -117,7 +117,7 @@ async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Maps name to id for the secrets in which one of `labels` has this value.
+/// Finds the secrets in which one of `labels` has this value. Returns their ids by name.
 async fn find_secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
     let secrets: Vec<Secret> = skep_client::get("/secrets").await?;
     let has = |secret: &Secret| {

@@ -30,12 +30,12 @@ pub struct Results {
 pub struct PortResult {
     pub node: String,
     pub address: String,
-    /// One for each connection, and empty on success.
+    /// The error of each connection. The error is empty on success.
     pub errors: Vec<String>,
     pub client: ClientAddress,
 }
 
-/// Whether a task saw its client's address. The worst result is the greatest.
+/// Whether a task saw its client's address. The variants are ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientAddress {
     Preserved,
@@ -44,7 +44,7 @@ pub enum ClientAddress {
 }
 
 impl ClientAddress {
-    /// Classifies a connection from the node that advertises `own` to the node that advertises `entry`.
+    /// Classifies a connection from the local node to the node that advertises `entry`.
     pub fn classify(source: SourceAddress, own: IpAddr, entry: IpAddr) -> Self {
         let is_masqueraded = !is_public(source.sent) && is_public(source.seen) && source.seen != entry;
         if entry == own {

@@ -178,8 +178,7 @@ async fn find(
     ))
 }
 
-/// The last backup up to `at`, because users give the time at which the data was still good. If all backups
-/// are newer, the oldest one.
+/// Selects the last backup at or before `at`, because users give a time at which the data was still good. If all backups are newer, selects the oldest.
 fn nearest(oldest_first: Vec<&Backup>, at: Option<i64>) -> Option<&Backup> {
     let before = oldest_first
         .iter()
@@ -187,7 +186,7 @@ fn nearest(oldest_first: Vec<&Backup>, at: Option<i64>) -> Option<&Backup> {
     before.or(oldest_first.first()).copied()
 }
 
-/// The last nanosecond of the second that the text names, or of the day if it has only a date.
+/// Parses a time into Unix nanoseconds. Returns the last nanosecond of the given second, or of the given day if the text has only a date.
 pub fn parse_time(text: &str, zone: &TimeZone) -> anyhow::Result<i64> {
     let civil = match text.contains(':') {
         true => text.parse::<DateTime>(),

@@ -15,7 +15,7 @@ use crate::commands::stats::format_bytes;
 use crate::commands::tables::table;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a command waits for a manager that does not answer.
+/// How long a command waits for an unresponsive manager.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T> {

@@ -102,7 +102,7 @@ pub fn progress(row: &MoveRow) -> String {
     parts.join("; ")
 }
 
-/// The lines for a move that is over.
+/// Describes the outcome of a finished move.
 pub fn outcome(row: &MoveRow) -> Vec<String> {
     let mut lines = Vec::new();
     if row.phase == "moved" && row.is_failover {
@@ -137,7 +137,7 @@ pub fn outcome(row: &MoveRow) -> Vec<String> {
     lines
 }
 
-/// The error for a move that is over, unless the data has moved and all tasks run.
+/// Returns the error for a finished move, or `None` if the data has moved and all tasks run.
 pub fn failure(row: &MoveRow) -> Option<String> {
     let volumes = row.volumes.join(", ");
     let tasks = row.starting.join("; ");

@@ -15,7 +15,7 @@ use super::move_format;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Progress within a phase is shown at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the command waits for a manager that does not answer, and for tasks to start after a move.
+/// How long the command waits for an unresponsive manager, and for tasks to start after a move.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, clap::Args)]
@@ -96,7 +96,7 @@ async fn follow_all(ids: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Shows a move's progress until it is over. `None`: the move is over and no longer in the history.
+/// Shows a move's progress until it finishes. Returns `None` if the move has finished and is no longer in the history.
 async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
     let mut last_line = String::new();
     let mut printed_at = Instant::now();
@@ -136,7 +136,7 @@ async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
     }
 }
 
-/// The move outlives a restart of this agent and the election of a new leader, so the command waits for both.
+/// Fetches the moves, and retries on errors. A move survives an agent restart and a leader election, so the command waits through both.
 async fn fetch_all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
     let began = Instant::now();
     let mut has_warned = false;

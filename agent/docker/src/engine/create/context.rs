@@ -7,7 +7,7 @@ use skep_orchestrator::template::spec::ExpandError;
 
 use crate::task_files::FileMount;
 
-/// What the node adds to a task.
+/// The node-specific inputs for creating a container.
 #[derive(Clone, Debug, Default)]
 pub struct NodeContext {
     pub node_id: String,

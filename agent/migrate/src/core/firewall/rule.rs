@@ -110,7 +110,7 @@ pub fn parse_chains(saved: &str) -> Chains {
 }
 
 impl Rule {
-    /// Returns `None` for a rule that decides nothing, and for Skep's own rules.
+    /// Returns `None` for a non-terminating rule, and for Skep's own rules.
     fn read(line: &str) -> Option<Rule> {
         let mut words = split_words(line).into_iter().skip(2);
         let mut conditions = Vec::<Condition>::new();

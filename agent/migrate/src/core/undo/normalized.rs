@@ -144,8 +144,7 @@ pub fn is_same_network(wanted: &Network, existing: &Network) -> bool {
     wanted.id == existing.id || (settings(wanted) == settings(existing) && has_subnets)
 }
 
-/// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is kept
-/// only if `wanted` has one.
+/// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is compared only if the desired spec has one.
 pub fn comparable(spec: &ServiceSpec, wanted: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     defaults::insert(&mut spec);

@@ -20,7 +20,7 @@ use crate::engine::retry::ConnectionLost;
 /// `ssh` disconnects from a host that is silent for 20 s.
 pub const DEFAULT_SSH_COMMAND: &str =
     "ssh -o ConnectTimeout=20 -o ServerAliveInterval=5 -o ServerAliveCountMax=4 root@{address}";
-/// Docker may take minutes to stop its containers.
+/// The timeout of a request. It is long because Docker may take minutes to stop its containers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
 
 pub struct HostConnection {
@@ -106,7 +106,7 @@ impl HostConnection {
             let line = output.next_line().await.ok()??;
             match line.split_once(RESPONSE_PREFIX) {
                 Some((_, response)) => return Some(response.to_string()),
-                // A terminal echoes the requests, and would show their secrets.
+                // The request was echoed, so SSH allocated a terminal. Give up, because printing the echo would show secrets.
                 None if line.trim() == request.trim() => return None,
                 None => say!("    {}: {line}", self.name),
             }
@@ -114,8 +114,7 @@ impl HostConnection {
     }
 }
 
-/// Builds the SSH command line. Every node chooses its own name, so no shell parses the command, and the name
-/// must not look like an option.
+/// Builds the SSH command line. Node names are untrusted, because each node chooses its own. Therefore no shell parses the command, and a name must not look like an option.
 fn command_for(ssh: &str, host: &Host) -> anyhow::Result<Vec<String>> {
     ensure!(
         ssh.contains("{address}") || ssh.contains("{name}"),

@@ -54,7 +54,7 @@ pub struct Migrator {
 
 /// The state of all hosts and of both swarms, as read in one round.
 pub struct ObservedState {
-    /// The facts of each host, by node id.
+    /// The status of each host, by node id.
     pub facts: BTreeMap<String, HostStatus>,
     pub old: OldSwarm,
     /// The old swarm's objects, as Skep would store them.
@@ -158,14 +158,13 @@ impl Migrator {
             .collect())
     }
 
-    /// Protects the volumes of all hosts, and the images of the services in `state`. A service stops on all
-    /// hosts at once.
+    /// Protects the volumes and the images of the services in `state` on all hosts. Every host needs the protection, because a service stops on all hosts at once.
     pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<String, Inventory>> {
         let images = images_of(state);
         self.inventories(|_| HostRequest::Hold(images.clone())).await
     }
 
-    /// Lets later translations know which host has which named volumes.
+    /// Records which host has which named volumes, for later translations.
     pub fn set_volumes(&mut self, inventories: BTreeMap<String, Inventory>) {
         let mut choices = self.record.choices.clone();
         for (id, mut inventory) in inventories {
@@ -201,7 +200,7 @@ impl Migrator {
             .collect())
     }
 
-    /// Reads this manager's files, from their saved location once this host has left Docker Swarm.
+    /// Reads the old swarm from this manager's files. Uses their saved location once this host has left Docker Swarm.
     pub fn read_old(&mut self) -> anyhow::Result<OldSwarm> {
         match is_in_docker_swarm(&self.swarm_dir) {
             true => self.reader.read_quietly(&self.swarm_dir),

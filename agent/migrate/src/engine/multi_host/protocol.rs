@@ -90,7 +90,7 @@ pub enum Swarm {
 
 #[derive(Serialize, Deserialize)]
 pub struct HostStatus {
-    /// `None`: the host is in neither swarm.
+    /// `None` if the host is in neither swarm.
     pub swarm: Option<Swarm>,
     /// Empty if the node works. Otherwise its state, such as `pending` or `locked`.
     pub trouble: String,

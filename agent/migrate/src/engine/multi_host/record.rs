@@ -44,7 +44,7 @@ pub struct Host {
     pub id: String,
     pub name: String,
     pub address: IpAddr,
-    /// The role and the availability before the migration, which changes both in the old swarm.
+    /// The node's role and availability before the migration. The migration changes both in the old swarm.
     pub spec: NodeSpec,
 }
 
@@ -58,21 +58,20 @@ impl Host {
 pub enum Phase {
     /// The next step is derived from the state of the two swarms.
     BetweenSteps,
-    /// These nodes and services (ids) are switching swarms. `Parcel` holds the services.
+    /// These nodes and services (ids) are switching swarms. `SealedState` holds the services.
     Switching {
         hosts: Ids,
         services: Ids,
     },
     Done,
-    /// `Parcel` holds Skep's state. If the migration was not finished, `only` names the services that go
-    /// back.
+    /// The migration is being undone, and `SealedState` holds Skep's state. If the migration was not finished, `only` names the services to migrate back.
     Undoing {
         only: Option<BTreeSet<String>>,
     },
 }
 
 impl MigrationRecord {
-    /// The record lies next to Docker's `swarm` directory.
+    /// Returns the record's path, next to Docker's `swarm` directory.
     pub fn path(swarm_dir: &Path) -> PathBuf {
         swarm_dir.with_file_name("swarm.move.json")
     }

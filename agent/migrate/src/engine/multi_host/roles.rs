@@ -1,10 +1,6 @@
 //! Changes roles in the old Docker swarm without losing its quorum.
 //!
-//! Docker demotes a manager in two steps: the node leaves Raft, and some seconds later it gets a worker's
-//! certificate (swarmkit manager/role_manager.go). If Docker restarts on that node between the steps, the
-//! node joins Raft again, then becomes a worker, and stays a voter that never answers. So a demotion is
-//! finished only with the new certificate. A power cut can still cause this, or interrupt a promotion. Then
-//! this host forces a new cluster, which is Docker's own remedy.
+//! Docker demotes a manager in two steps: the node leaves Raft, and some seconds later it gets a worker's certificate (swarmkit manager/role_manager.go). If Docker restarts on that node between the steps, the node rejoins Raft, then becomes a worker, and remains a voter that never responds. A demotion therefore counts as finished only when the node has the new certificate. A power cut can still leave such a voter, or interrupt a promotion. This host then forces a new cluster, which is Docker's own remedy.
 
 use std::time::Duration;
 
@@ -57,8 +53,7 @@ impl Migrator {
         retry_with_quorum(attempt, async || self.force_new_cluster().await).await
     }
 
-    /// Makes this host the only voter of the Docker swarm. Refuses unless every majority includes this host,
-    /// so no confirmed write is lost.
+    /// Makes this host the only voter of the Docker swarm. Fails unless every majority includes this host, so that no committed write is lost.
     async fn force_new_cluster(&self) -> anyhow::Result<()> {
         let facts = self.facts().await?;
         let own = self.record.own_host()?;

@@ -40,7 +40,7 @@ use crate::engine::{downtime, holds, inventory, progress, swarm_dir_backup};
 const LOCK_FILE: &str = "/run/skep-migrate-host.lock";
 
 /// # Errors
-/// The command that sends the requests has gone away.
+/// Fails if the connection to the coordinating command breaks.
 pub async fn run() -> anyhow::Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "only root can move a host");
     let swarm_dir = docker_swarm_dir().await;
@@ -208,8 +208,7 @@ async fn check(swarm_dir: &Path, address: IpAddr) -> anyhow::Result<()> {
     takeover::check().await
 }
 
-/// The addresses with which the host had joined Docker Swarm. `seen` is its address as the old managers saw
-/// it.
+/// Returns the addresses with which the host joined Docker Swarm. `seen` is the host's address as the old managers saw it.
 fn addresses(swarm_dir: &Path, seen: IpAddr) -> anyhow::Result<AddressOptions> {
     let path = swarm_dir.join("docker-state.json");
     let stored = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
@@ -234,7 +233,7 @@ fn lock() -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// An interrupted command may have left Docker stopped, or its socket half moved.
+/// Starts the agent and Docker. An interrupted command may have left Docker stopped, or its socket only partly moved.
 async fn start_services(swarm_dir: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
     systemctl(&["start", "skep.service"]).await?;

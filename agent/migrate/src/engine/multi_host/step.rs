@@ -1,9 +1,7 @@
 //! Executes one step of a multi-host migration (`crate::core::steps`). Every action first checks whether it
 //! is needed, so a step can be repeated from its beginning after a crash of any host.
 //!
-//! A service with data is never in both swarms. It is saved in an encrypted file ([`SealedState`]) and
-//! removed from Docker Swarm. Skep gets it only after every host has reported that none of its containers
-//! runs.
+//! A service with data never runs in both swarms. It is saved in an encrypted file ([`SealedState`]) and removed from Docker Swarm. Skep imports it only after every host has reported that none of the service's containers is running.
 
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
@@ -30,8 +28,7 @@ use crate::engine::retry::retry;
 use crate::engine::sealed_state::SealedState;
 
 impl Migrator {
-    /// Starts the services in Skep, and removes them from Docker Swarm when they run. If somebody changes one
-    /// of them meanwhile, all stay in both swarms, and the next step is this one again.
+    /// Starts the services in Skep, and removes them from Docker Swarm once they run. If a user changes one of them meanwhile, all stay in both swarms, and this step is repeated.
     pub async fn overlap(&mut self, observed: &ObservedState, services: &Ids) -> anyhow::Result<()> {
         say!("  starting them in Skep");
         self.import(
@@ -70,7 +67,7 @@ impl Migrator {
         hosts: Ids,
         services: Ids,
     ) -> anyhow::Result<()> {
-        // In the first step, this host creates Skep's swarm.
+        // In the first step, the host chosen here creates Skep's swarm.
         let founder = self.record.hosts_of(&hosts).max_by_key(|host| host.is_manager());
         let founder = founder.map_or(&self.record.own, |host| &host.id);
         let translated = self
@@ -181,7 +178,7 @@ impl Migrator {
     ) -> anyhow::Result<()> {
         let own = self.record.own.clone();
         let in_docker = observed.hosts_in(Swarm::Docker);
-        // This host leaves only when all of this is done.
+        // This host leaves Docker Swarm only after the drain. If it has left, nothing remains to do.
         if !in_docker.contains(&own) {
             return Ok(());
         }
@@ -210,7 +207,7 @@ impl Migrator {
         self.wait_until(TASK_TIMEOUT, still_runs).await.map(drop)
     }
 
-    /// Finished jobs are kept, because Docker would run a job again if an undo recreated it.
+    /// Removes the services from Docker Swarm. Finished jobs are kept, because Docker would run a job again if an undo recreated it.
     async fn remove_from_docker(old: &OldSwarm, services: &Ids) -> anyhow::Result<()> {
         let socket = engine_socket(None);
         let is_finished = |id: &String| {

@@ -93,8 +93,7 @@ impl Migrator {
         Ok(only)
     }
 
-    /// If `undo` was interrupted before it changed anything, Skep's swarm has kept running, and may have
-    /// newer services than the saved state.
+    /// Updates the saved state. If `undo` was interrupted before it changed anything, Skep's swarm has kept running, and may have newer services than the saved state.
     async fn refresh_sealed_state(&mut self, is_full_undo: bool) -> anyhow::Result<()> {
         let facts = retry(SWARM_TIMEOUT, async || self.facts().await).await?;
         if !is_full_undo || facts.values().any(|facts| facts.swarm != Some(Swarm::Skep)) {
@@ -187,8 +186,7 @@ impl Migrator {
         SealedState::beside(&self.swarm_dir).delete()
     }
 
-    /// Drains the nodes, because a host that leaves Skep kills its containers. Draining gives a database its
-    /// grace period, and starts it nowhere else.
+    /// Drains the nodes, because a host that leaves Skep kills its containers. Draining all nodes gives each task its grace period, and keeps it from being rescheduled.
     async fn stop_skep_tasks(&mut self) -> anyhow::Result<()> {
         let facts = retry(SWARM_TIMEOUT, async || self.facts().await).await?;
         let in_skep = facts.iter().filter(|(_, facts)| facts.is_active_in(Swarm::Skep));
@@ -314,7 +312,7 @@ fn difference(skep: &ClusterState, docker: &OldSwarm, only: Option<&Names>) -> a
     Ok(compare(skep, docker, &scope)?)
 }
 
-/// Names a task that Docker Swarm is starting, of a service that ran before.
+/// Describes a task that Docker Swarm is still starting. Only services that ran before are considered.
 pub fn starting_in_docker(observed: &ObservedState, record: &MigrationRecord) -> Option<String> {
     let hosts = observed.hosts_in(Swarm::Docker);
     let is_starting = |task: &&OldTask| {

@@ -20,7 +20,7 @@ pub struct Message {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Alert {
-    /// The firing and the resolved alert share this id. If the issue recurs, it gets a new one.
+    /// The firing and the resolved alert share this id. If the issue recurs, it gets a new id.
     pub id: String,
     pub state: State,
     /// Kind of issue, as in docs/reference/troubleshooting.md.
@@ -34,7 +34,7 @@ pub struct Alert {
     pub ended: Option<String>,
 }
 
-/// Uses Prometheus's terms.
+/// The state of an alert, in Prometheus's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
@@ -95,8 +95,7 @@ fn format_line(alert: &Alert) -> String {
     }
 }
 
-/// Chat services treat `<!channel>` as a command to notify everybody, and container errors may contain any
-/// text.
+/// Replaces angle brackets. Chat services treat `<!channel>` as a command to notify everybody, and container errors may contain any text.
 fn escape_mentions(text: &str) -> String {
     text.replace('<', "‹").replace('>', "›")
 }

@@ -15,7 +15,7 @@ use super::webhook::{StoredAlerts, host, stored_alerts};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertStatus {
-    /// The server's name; `None`: alerts are off.
+    /// The webhook server's name, or `None` if alerts are off.
     pub server: Option<String>,
     /// Seconds that an issue must last before an alert is sent.
     pub after: i64,
@@ -32,9 +32,9 @@ pub struct AlertRow {
     pub severity: Severity,
     pub text: String,
     pub remedy: String,
-    /// RFC 3339; `None`: the issue has just begun.
+    /// When the issue began, in RFC 3339. `None` if it has only just begun.
     pub since: Option<String>,
-    /// RFC 3339; `None`: nothing was sent yet.
+    /// When the alert was sent, in RFC 3339. `None` if it has not been sent yet.
     pub sent: Option<String>,
 }
 

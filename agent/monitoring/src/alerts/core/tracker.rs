@@ -15,7 +15,7 @@ const PERSIST_DIVISOR: i64 = 4;
 /// A due alert waits for the alert delay divided by this, so that issues with a common cause are sent
 /// together.
 const GROUP_WAIT_DIVISOR: i64 = 12;
-/// Further issues are not tracked until some of the tracked ones have ended.
+/// The max number of tracked issues. Further issues are ignored until some of the tracked ones end.
 const MAX_TRACKED_ISSUES: usize = 200;
 /// Seconds between retries of a failed delivery. The last value repeats.
 const RETRY_DELAYS: [i64; 5] = [5, 15, 60, 120, 300];
@@ -24,7 +24,7 @@ const MAX_ERROR_CHARS: usize = 300;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertTracker {
-    /// By [`key`].
+    /// The tracked issues, by [`key`].
     pub faults: BTreeMap<String, TrackedIssue>,
     /// Number of consecutive failed deliveries.
     pub failures: u32,

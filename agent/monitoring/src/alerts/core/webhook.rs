@@ -62,7 +62,7 @@ pub struct StoredAlerts {
     pub tracker: AlertTracker,
 }
 
-/// `None`: alerts are off.
+/// Returns `None` if alerts are off.
 pub fn stored_alerts(state: &ClusterState) -> Option<StoredAlerts> {
     let secrets = state.secrets.values();
     let ours = secrets.filter(|secret| secret.spec.labels.contains_key(WEBHOOK_LABEL));

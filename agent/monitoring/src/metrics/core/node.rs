@@ -29,11 +29,11 @@ pub struct ProcessStats {
 pub struct Facts {
     pub measure: NodeUsageStats,
     pub flows: Option<FlowUsage>,
-    /// Number of queries by outcome.
+    /// The number of DNS queries, by outcome.
     pub dns_queries: Vec<(&'static str, u64)>,
     /// Traffic between the nodes: unencrypted, then encrypted.
     pub overlay: [Option<InterfaceStats>; 2],
-    /// Floating IPs that this node holds, and since when (Unix time in ms).
+    /// The floating IPs that are active on this node, each with its activation time (Unix time in ms).
     pub held: Vec<(String, u64)>,
     /// The node's certificate.
     pub certificate: Option<Validity>,
@@ -117,7 +117,7 @@ fn host(text: &mut TextEncoder, facts: &Facts) {
     }
 }
 
-/// The tasks on this node, by service: a label for each task would make new series with every update.
+/// Writes the usage of this node's tasks, summed by service. A label per task would create new series with every service update.
 fn services(text: &mut TextEncoder, usage: &Usage) {
     let mut tasks = text.gauge(
         "skep_service_node_tasks",
@@ -232,7 +232,7 @@ fn network(text: &mut TextEncoder, facts: &Facts) {
     }
 }
 
-/// Names that client libraries of Prometheus use, too.
+/// Writes the process metrics, under the names that the Prometheus client libraries use.
 fn process(text: &mut TextEncoder, process: &ProcessStats) {
     text.counter("process_cpu_seconds_total", "Processor time of the agent.")
         .add(&[], process.cpu);

@@ -12,13 +12,13 @@ use crate::stats::core::DiskStats;
 /// The host's raw statistics.
 #[derive(Clone, Debug, Default)]
 pub struct HostStats {
-    /// `/proc/stat`, `/proc/meminfo` and `/proc/loadavg`.
+    /// `stat`, `memory` and `load` hold the contents of `/proc/stat`, `/proc/meminfo` and `/proc/loadavg`.
     pub stat: String,
     pub memory: String,
     pub load: String,
     pub disks: BTreeMap<String, DiskStats>,
     pub interfaces: BTreeMap<String, InterfaceUsageStats>,
-    /// Size of the root file system, and what is free of it, in bytes.
+    /// The total size and the free space of the root file system, in bytes.
     pub root: Option<(u64, u64)>,
     /// Unix time.
     pub now: i64,

@@ -17,7 +17,7 @@ use super::access::unique_names;
 /// The label that `docker stack deploy` sets on a service.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-/// What a manager knows beside the swarm's state.
+/// The inputs of the swarm metrics that are not part of the replicated cluster state.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub health_facts: health::Observations,
@@ -31,13 +31,13 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Whether the rule `id` finds a health issue in the object.
+    /// Whether the health rule `id` reports an issue for `object`.
     fn has_issue(&self, id: &str, object: &str) -> bool {
         self.issues.iter().any(|fault| fault.matches(id, object))
     }
 }
 
-/// Counts failed tasks. The managers keep only the last tasks of each slot, so it must be updated regularly.
+/// Counts failed tasks. `update` must be called regularly, because the managers keep only the latest tasks of each slot.
 #[derive(Debug, Default)]
 pub struct TaskFailures {
     seen: BTreeSet<String>,

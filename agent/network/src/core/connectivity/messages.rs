@@ -66,8 +66,7 @@ impl ConnectivityFault {
         }
     }
 
-    /// Returns the destination node if the lost packets are sent by node `own`. The destination reports such
-    /// a fault itself.
+    /// Returns the destination node if the lost packets are sent by the node `self_index`. The destination reports such a fault itself.
     pub fn receiver(&self, own: u32) -> Option<u32> {
         match self {
             Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel && *from == own => Some(*to),

@@ -1,23 +1,20 @@
 //! Tests the path between two nodes. Decides whether the path is broken, in which direction, and when to test
 //! it again.
 //!
-//! A test run first sends a small request, which the other node answers. The run then sends a request of the
-//! full container MTU.
+//! A test run first sends a small request and waits for the response. The run then sends a request that is padded to the containers' MTU.
 
 use std::time::Duration;
 
 use super::frame::TestKind;
 
-/// How many requests must go unanswered before the path counts as broken.
+/// The path counts as broken after this many requests without a response.
 const MAX_REQUESTS: u32 = 5;
 /// The pause between two requests of a test run.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// A broken path is tested again after this time. A working path is tested less often
 /// ([`PathCheck::interval`]).
 const RETEST_INTERVAL: Duration = Duration::from_secs(10);
-/// How many extra requests are sent when a working path stops answering. Sending them delays the verdict, so
-/// the other node has time to start its own test. If that node's requests arrive here, only the outgoing
-/// direction is broken.
+/// How many extra requests are sent when a working path stops responding. Sending them delays the verdict, so the other node has time to start its own test. If that node's requests arrive here, only the outgoing direction is broken.
 const EXTRA_REQUESTS: u32 = 18;
 /// The other node retests a broken path at least this often. So if nothing arrives for this long, the
 /// incoming direction is broken.
@@ -48,7 +45,7 @@ pub struct PathCheck {
     /// The id of the current test run. Responses with another id are ignored.
     run_id: u64,
     requests_sent: u32,
-    /// Whether a small request was answered in the current test run.
+    /// Whether a small request got a response in the current test run.
     small_acked: bool,
     /// Whether the other node has confirmed that it received a large request in the current test run.
     large_acked: bool,

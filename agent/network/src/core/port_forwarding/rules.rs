@@ -32,8 +32,7 @@ const MARK_MASK: u32 = MARK_FORWARDED | MARK_ACCEPTED | SENDER_MASK;
 const SOURCE_PORTS: &str = "32768-65535";
 /// The routing table for replies through a host has this number plus the host's number.
 const ROUTING_TABLE_BASE: u32 = 29_440;
-/// Skep's routing rules come before those of most other programs. No other program is known to use this
-/// protocol number.
+/// The priority and protocol number of Skep's routing rules. The priority puts them before the rules of most other programs. No other program is known to use this protocol number.
 const OWN_RULES: &str = "priority 97 protocol 115";
 const OWN_ROUTES: &str = "proto 115";
 
@@ -171,7 +170,7 @@ fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: 
     text + &base_chain("processes", "nat hook output priority -110", rules)
 }
 
-/// All connections of one client go to one host, so that `skep.ingress.affinity` keeps working.
+/// Returns the rules that forward one port. All connections of one client go to the same host, so that `skep.ingress.affinity` keeps working.
 fn forward_rules(host: &HostTable, port: &ForwardedPort, targets: &[Ipv4Addr]) -> Vec<String> {
     let is_client = format!("ct mark & {MARK_FORWARDED:#x} == 0");
     let mut rules = vec!["jump skep_own".to_string()];
@@ -324,7 +323,7 @@ fn udp_zones(forwards: &[&PortForward<'_>]) -> String {
         "fib daddr type local ct original zone set udp dport map {}",
         nft_set(zones)
     );
-    // Packets that the host sends to itself have their zone when they come in through the loopback.
+    // Packets that the host sends to itself already have their zone when they arrive on the loopback.
     base_chain(
         "zones",
         "filter hook prerouting priority raw",

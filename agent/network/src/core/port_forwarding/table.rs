@@ -69,10 +69,10 @@ impl fmt::Display for ForwardedPort {
 }
 
 impl ForwardingTable {
-    /// Checks that the host with the address `own` can use this table.
+    /// Checks that the host with the address `local_address` can use this table.
     ///
     /// # Errors
-    /// `own` or an address of a port is not in `hosts`, or the host would forward one port to two services.
+    /// `local_address` or an address of a port is not in `hosts`, or the host would forward one port to two services.
     pub fn check(&self, own: Ipv4Addr) -> Result<(), String> {
         let named = self
             .ports

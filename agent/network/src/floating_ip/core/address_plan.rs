@@ -26,8 +26,7 @@ pub enum Change {
     RemoveRoute(u32, IpNet),
 }
 
-/// Plans the changes that give this node exactly the addresses of `held` (lease indexes). Existing addresses
-/// are renewed. They expire otherwise, so that a dead agent's address does not stay.
+/// Plans the changes that give this node exactly the addresses in `active` (lease indexes). Existing addresses are renewed. Addresses expire unless they are renewed, so that they disappear when the agent dies.
 pub fn plan_changes(placements: &Placements, held: &BTreeSet<u32>, installed: &Installed) -> Vec<Change> {
     let mut desired = Installed::default();
     for (index, placement) in placements {

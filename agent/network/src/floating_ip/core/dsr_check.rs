@@ -22,7 +22,7 @@ const MAGIC: u32 = u32::from_be_bytes(FOREIGN_MAGIC);
 const IP_HEADER_LEN: usize = 20;
 const UDP_HEADER_LEN: usize = 8;
 const SIGNED_LEN: usize = 12;
-/// The whole packet.
+/// The length of a test packet in bytes, including all headers.
 pub const PACKET_LEN: usize = IP_HEADER_LEN + UDP_HEADER_LEN + SIGNED_LEN + 32;
 const _: () = assert!(PACKET_LEN == FOREIGN_LENGTH);
 const UDP_PROTOCOL: u8 = 17;
@@ -57,7 +57,7 @@ pub fn build_packet(
     packet
 }
 
-/// Verifies a test packet for node `own`, and returns its sender. `packet` starts at the IP header.
+/// Verifies a test packet for the node `self_index`, and returns its sender. `packet` starts at the IP header.
 pub fn verify_packet(key: &hmac::Key, own: u32, packet: &[u8]) -> Option<u32> {
     let header = usize::from(packet.first()? & 0xf) * 4;
     let payload = packet.get(header + UDP_HEADER_LEN..)?;

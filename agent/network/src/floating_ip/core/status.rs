@@ -11,7 +11,7 @@ use skep_model::{Assignments, FloatingIpAssignment, ProviderState};
 
 use crate::core::floating_ips::Placements;
 
-/// One object per address, sorted by address as it was given.
+/// Returns one row per floating IP, sorted by the address's text.
 pub fn status_rows(
     items: &Assignments,
     placements: &Placements,

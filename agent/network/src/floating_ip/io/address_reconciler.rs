@@ -1,6 +1,4 @@
-//! Does the slow part of holding floating IPs: keeps them on this node's interfaces, renews them regularly,
-//! and logs each addition and removal. Also clears the dead-node marks that a previous agent process left in
-//! the kernel.
+//! Does the slow part of managing active floating IPs: keeps them on this node's interfaces, renews them regularly, and logs each addition and removal. Also clears the dead-node marks that a previous agent process left in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,9 +17,9 @@ use crate::floating_ip::core::address_plan::{Change, plan_changes};
 use crate::floating_ip::io::interfaces::Interfaces;
 use crate::io::links::LinkError;
 
-/// An address's lifetime is about three times this interval.
+/// How often addresses are renewed. An address's lifetime is about three times this interval.
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
-/// The kernel responds at once unless something is badly wrong.
+/// How long `stop` waits for the addresses to be removed. The kernel normally responds at once.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The channels that the task reads.
@@ -176,8 +174,7 @@ impl Worker {
         result
     }
 
-    /// A dead-node mark in the kernel outlives the agent. Clears it once the node responds, and keeps it if
-    /// our own probes also find the node dead.
+    /// Clears the dead-node marks that a previous agent left in the kernel. A mark is cleared once the node responds. It is kept if this agent's probes also find the node dead.
     fn clear_stale_marks(&mut self) {
         let rtt = self.sources.rtt.borrow_and_update().clone();
         let alive = self.sources.alive.borrow().clone();

@@ -49,7 +49,7 @@ impl AnycastRoutes {
         Ok(addresses.collect())
     }
 
-    /// Adds and removes routes until the table has exactly those to `wanted`.
+    /// Adds and removes routes until the table has exactly one route for each address in `desired`.
     ///
     /// # Errors
     /// The first request that the kernel refuses.

@@ -145,7 +145,7 @@ fn spoofed_source(items: &Assignments, own: u32, to: u32) -> Option<Ipv4Addr> {
 
 fn open_raw_socket() -> Result<Socket, DsrCheckError> {
     let open = || {
-        // IPPROTO_RAW: the IP header is ours (raw(7)).
+        // With IPPROTO_RAW, the sender supplies the IP header (raw(7)).
         let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(libc::IPPROTO_RAW)))?;
         socket.set_nonblocking(true)?;
         Ok(socket)

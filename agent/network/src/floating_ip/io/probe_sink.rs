@@ -1,6 +1,4 @@
-//! Reacts at once when another node dies or this node takes over a floating IP: updates the kernel's maps and
-//! sends ARP. Also decides whether this node may hold an address. For that, the interface needs a carrier. In
-//! a two-node swarm, the router must also have answered recently.
+//! Reacts at once when another node dies or this node takes over a floating IP: updates the kernel's maps and sends ARP. Also decides whether this node may become the active node of an address. For that, the interface needs a carrier. In a two-node swarm, the router must also have responded recently.
 //!
 //! This code runs on the probe thread, so it must never block. Each map update is one system call, and the
 //! raw socket drops packets that it cannot send. Errors are queued for the log of `address_reconciler.rs`,
@@ -24,7 +22,7 @@ use crate::floating_ip::io::provider::{Lease, Leases};
 use crate::floating_ip::io::raw_socket::RawSocket;
 use crate::floating_ip::io::router_check::LastReplies;
 
-/// A router that has not replied for this long counts as unreachable. Spans several requests.
+/// A router that has not replied for this long counts as unreachable. This time spans several ARP requests.
 const ROUTER_TIMEOUT: Duration = Duration::from_millis(650);
 
 /// Applies the failure detector's decisions on this node.
@@ -35,7 +33,7 @@ pub struct NodeSink {
     pub routers: watch::Receiver<Arc<LastReplies>>,
     /// Error messages for the log.
     pub errors: mpsc::Sender<String>,
-    /// Addresses that this node holds.
+    /// The announcement progress of each address that is active on this node, by lease index.
     pub announced: BTreeMap<u32, AnnounceProgress>,
     /// The leases of this node, for `provider.rs`.
     pub leases: watch::Sender<Leases>,
@@ -132,7 +130,7 @@ impl Sink for NodeSink {
 
 impl NodeSink {
     fn renew_lease(&self, index: u32, address: IpAddr, until_ns: u64) {
-        // This clock is read first, so that a pause before the next line shortens the lease.
+        // `now` is read before the monotonic clock, so that a pause between the two readings can only shorten the lease.
         let now = Instant::now();
         let expires = match monotonic() {
             Ok(uptime) => now + Duration::from_nanos(until_ns).saturating_sub(uptime),
@@ -149,7 +147,7 @@ impl NodeSink {
                     expires,
                 },
             );
-            // Readers wait only for a lease that is missing or has expired.
+            // Readers are woken only if the old lease was missing or had expired, because they wait only in those cases.
             old.is_none_or(|old| old.expires <= Instant::now())
         });
     }

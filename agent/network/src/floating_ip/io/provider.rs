@@ -24,9 +24,9 @@ const VERIFY_DELAYS_S: [u64; 5] = [0, 1, 2, 3, 4];
 /// A request of the previous active node may still take effect during this time after a move.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
-/// Rate limits are shared with the user's other tools. Hetzner allows 3,600 requests an hour.
+/// The interval between routine checks. It is long because the user's other tools share the provider's rate limit. Hetzner allows 3,600 requests an hour.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The lease of a removed address expires without an event.
+/// How often expired leases are removed. The lease of a removed address expires without an event.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// This node's lease on an address.
@@ -38,9 +38,9 @@ pub struct Lease {
     pub expires: Instant,
 }
 
-/// Keyed by the index of the address.
+/// This node's leases, by the index of the address.
 pub type Leases = BTreeMap<u32, Lease>;
-/// Keyed by the index of the address.
+/// The provider's status of each address, by the index of the address.
 pub type Statuses = BTreeMap<u32, ProviderStatus>;
 
 #[derive(Debug, thiserror::Error)]

@@ -38,9 +38,9 @@ struct RouterKey {
 pub struct Row {
     pub router: String,
     pub service: String,
-    /// Since the agent started.
+    /// The total number of requests since the agent started.
     pub requests: u64,
-    /// Over the last minute, as are all following fields.
+    /// The request rate over the last minute. All following fields also cover the last minute.
     pub requests_per_second: f64,
     /// Fraction (0 to 1) of responses with a 5xx status.
     pub errors: f64,
@@ -129,7 +129,7 @@ fn quantile(counts: &Counts, share: f64) -> Option<f64> {
     (total > 0).then_some(lower)
 }
 
-/// Saturates, because the gateway's container is untrusted and its numbers must not make the agent panic.
+/// Sums the counts with saturation, because the gateway's container is untrusted and its numbers must not make the agent panic.
 fn sum(counts: &[u64]) -> u64 {
     counts.iter().copied().fold(0, u64::saturating_add)
 }

@@ -26,7 +26,7 @@ use crate::gateway::core::stats::GatewayStats;
 const MAX_CLIENTS: usize = 16;
 /// A process that does not acknowledge a message within this time is considered hung.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Changes come in bursts.
+/// The pause before a changed configuration is sent, because changes come in bursts.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Max length of a line from the gateway, in bytes. The counters of 10,000 routers take a fifth of this.

@@ -29,8 +29,7 @@ const MESH_PREFIXES: [Ipv4Net; 2] = [
 ];
 
 impl Links {
-    /// Routes the node's own connections to published ports into the interface `host`. They get `source` as
-    /// their address, and so need no translation.
+    /// Routes the node's own connections to published ports into the interface `host`. These connections get `source` as their source address, so they need no NAT.
     ///
     /// # Errors
     /// When the kernel refuses a change.
@@ -54,9 +53,7 @@ impl Links {
         Ok(())
     }
 
-    /// Reconfigures the host ends of veths that differ from what [`Links::plug`] created. Returns the errors.
-    /// Changes of neighbours and sysctls cause no event and are slow to detect, so only a `full` check covers
-    /// them.
+    /// Reconfigures the host ends of veths that differ from what [`Links::create_endpoint_veth`] created. Returns the errors. Changes of neighbours and sysctls cause no event and are slow to detect, so only a `full` check covers them.
     pub async fn repair_endpoints(
         &self,
         snapshot: &Snapshot,
@@ -115,7 +112,7 @@ impl Links {
         self.add_neighbour(address, index, &mac(address)).await
     }
 
-    /// Returns pairs of interface index and address.
+    /// Returns the permanent neighbour entries, as pairs of interface index and address.
     ///
     /// # Errors
     /// When the kernel does not list the neighbours.

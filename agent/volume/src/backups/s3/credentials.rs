@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 const METADATA_ENDPOINT: &str = "http://169.254.169.254";
 const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
-/// EC2 offers a new key at least five minutes before the old one expires.
+/// How long a fetched key is cached. EC2 offers a new key at least five minutes before the old one expires.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 pub enum Provider {
@@ -68,7 +68,7 @@ impl Provider {
     }
 }
 
-/// Queries the instance metadata service (IMDSv2). A proxy would return the role of its own instance.
+/// Queries the instance metadata service (IMDSv2). Bypasses any proxy, which would return the role of its own instance.
 async fn fetch_role_key(endpoint: &str) -> Result<String, HttpError> {
     let client = http_client::client(None)?
         .no_proxy()

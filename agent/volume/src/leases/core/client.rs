@@ -1,4 +1,4 @@
-//! The watchdog's side of one lease: decides until when the tasks may run.
+//! The watchdog's side of one lease: decides how long the tasks may keep running.
 //!
 //! A renewal counts from the moment when it was *sent*, and expires well before the failover delay ends. The
 //! witness measures that delay from the moment when the renewal *arrived*. So the tasks are frozen before
@@ -26,8 +26,7 @@ pub enum Verdict {
 pub struct LeaseClient {
     item: LeaseAssignment,
     run_id: u64,
-    /// The newest epoch that the witnesses have granted, in this or an earlier run. Before the first, the
-    /// tasks run without a lease, and no vote counts.
+    /// The newest epoch that the witnesses have granted, in this or an earlier run. Until the first grant, the tasks run without a lease, and no vote counts.
     armed: Option<u64>,
     /// For each witness, the send time of the newest renewal that it has granted in this epoch.
     grants: BTreeMap<String, Duration>,
@@ -53,7 +52,7 @@ impl LeaseClient {
         &self.item
     }
 
-    /// The caller must store this before reporting it to the managers.
+    /// The newest granted epoch. The caller must persist it before reporting it to the managers.
     pub fn armed(&self) -> Option<u64> {
         self.armed
     }
@@ -109,7 +108,7 @@ impl LeaseClient {
     }
 
     fn expires_at(&self) -> Option<Duration> {
-        // A machine whose clock stood still during a pause learns from the refusals that its lease is over.
+        // If the machine was paused and its clock stood still, only the refusals reveal that the lease has expired.
         if self.refusals.len() > self.item.witnesses.len() / 2 {
             return None;
         }

@@ -6,7 +6,7 @@ use ring::hmac;
 
 /// The witnesses' UDP port.
 pub const PORT: u16 = 7949;
-/// No packet is longer, in bytes.
+/// The max size of a packet, in bytes.
 pub const MAX_PACKET_BYTES: usize = 512;
 const SIGNATURE_LEN: usize = 32;
 
@@ -19,7 +19,7 @@ pub enum Kind {
     Refused = 2,
 }
 
-/// A response repeats the request, with another kind.
+/// A request or a response. A response echoes the request, with a different `kind`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Message {
     #[prost(enumeration = "Kind", tag = "1")]
@@ -48,7 +48,7 @@ impl Message {
         [&bytes, hmac::sign(&signer(key), &bytes).as_ref()].concat()
     }
 
-    /// `None` unless `key_of` knows a key for the message, and that key has signed the packet.
+    /// Decodes and authenticates a packet. Returns `None` unless `key_of` has a key for the message and the signature matches it.
     pub fn open(packet: &[u8], key_of: impl FnOnce(&Message) -> Option<String>) -> Option<Message> {
         let (bytes, signature) = packet.split_last_chunk::<SIGNATURE_LEN>()?;
         let message = Message::decode(bytes).ok()?;

@@ -16,11 +16,11 @@ use crate::leases::config::LeaseConfig;
 use crate::leases::core::message::PORT;
 
 pub trait Host {
-    /// A clock that also counts the time for which the machine was suspended.
+    /// Reads a clock that keeps counting while the machine is suspended.
     fn now(&self) -> anyhow::Result<Duration>;
-    /// A packet that cannot be sent counts as lost.
+    /// Sends a packet to a witness. A send error is treated as packet loss.
     fn send(&self, packet: &[u8], witness: IpAddr);
-    /// Returns the packet's length. This method must be cancel safe.
+    /// Receives a packet and returns its length. This method must be cancel safe.
     async fn receive(&self, packet: &mut [u8]) -> io::Result<usize>;
     async fn find_freezer_files(&self, lease: &LeaseConfig) -> anyhow::Result<Vec<PathBuf>>;
 }

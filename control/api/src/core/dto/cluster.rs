@@ -12,7 +12,7 @@ use skep_orchestrator::root_ca;
 
 use super::MetaDto;
 
-/// moby api/types/swarm/swarm.go ClusterInfo.
+/// Mirrors `ClusterInfo` in moby api/types/swarm/swarm.go.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ClusterInfo {

@@ -7,7 +7,7 @@ use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::format_time;
 
-/// All addresses, in order of creation.
+/// Returns all floating IPs, in order of creation.
 pub fn addresses(state: &ClusterState) -> Vec<AddressInfo> {
     let behind = ServiceIndex::new(state);
     let mut records: Vec<&FloatingIp> = state.floating_ips.values().map(|a| &**a).collect();

@@ -43,7 +43,7 @@ pub fn inspect(network: &NetworkAssignment, containers: Option<&Value>) -> Value
     })
 }
 
-/// An encrypted network has the option, even if only the swarm's own setting encrypts it.
+/// Returns the driver options to display. An encrypted network always shows the `encrypted` option, even if only the swarm-wide setting encrypts it.
 fn driver_options(requested: &Labels, vni: u32, is_encrypted: bool) -> Labels {
     let mut options = requested.clone();
     options.insert(VNI_OPTION.to_string(), vni.to_string());
@@ -53,7 +53,7 @@ fn driver_options(requested: &Labels, vni: u32, is_encrypted: bool) -> Labels {
     options
 }
 
-/// moby api/types/swarm/network.go Network, in `NetworksAttachments` of a task.
+/// Mirrors `Network` in moby api/types/swarm/network.go. It appears in a task's `NetworksAttachments`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct SwarmNetwork {
@@ -67,7 +67,7 @@ pub struct SwarmNetwork {
     ipam_options: IpamOptions,
 }
 
-/// moby api/types/swarm/network.go NetworkSpec. Its field names differ from those of `/networks/create`.
+/// Mirrors `NetworkSpec` in moby api/types/swarm/network.go. Its field names differ from those of `/networks/create`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Spec {

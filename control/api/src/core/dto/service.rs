@@ -51,7 +51,7 @@ pub struct Endpoint {
 pub struct VirtualIp {
     #[serde(rename = "NetworkID")]
     network_id: String,
-    /// CIDR text.
+    /// The address in CIDR notation.
     #[serde(rename = "Addr")]
     address: String,
 }

@@ -77,7 +77,7 @@ pub fn is_task_state(text: &str) -> bool {
     text == "allocated" || TaskState::VARIANTS.iter().any(|(_, word)| *word == text)
 }
 
-/// Omits attachments whose network has been removed.
+/// Builds a task's JSON. Omits attachments whose network has been removed.
 pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
     let attachments = task.networks.iter().filter_map(|attachment| {
         let id = &attachment.network_id;
@@ -119,8 +119,7 @@ pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
     }
 }
 
-/// A rejected task has an empty status, as in Swarm: Ansible's `docker_swarm_info` fails on a task without
-/// one.
+/// Returns the task's container status. As in Swarm, a rejected task gets an empty one, because Ansible's `docker_swarm_info` fails on a task without it.
 fn container_status(status: &skep_model::TaskStatus) -> Option<ContainerStatus> {
     let empty = (status.state() == TaskState::Rejected).then(skep_model::ContainerStatus::default);
     let container = status.container.clone().or(empty)?;

@@ -1,6 +1,4 @@
-//! Sends each node in session the changes to its assignments, in rounds. Paces the rounds, and limits how
-//! many nodes get their complete set at a time. `control/orchestrator/src/assign/catalog.rs` holds the
-//! assignments.
+//! Sends each connected node the changes to its assignments, in rounds. Paces the rounds, and limits how many nodes receive their complete assignment set at a time. `control/orchestrator/src/assign/catalog.rs` holds the assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,9 +17,7 @@ use crate::rpc::wire::ManagerMessage;
 
 /// The delay before retrying a node that had to wait.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A round is followed by a pause of this length for each session, and by [`PAUSE_PER_MESSAGE`] for each
-/// message. In a large and busy swarm, changes then gather into fewer messages, and the leader keeps time for
-/// its other work.
+/// After a round, the feed pauses this long per session, plus [`PAUSE_PER_MESSAGE`] per message. In a large and busy swarm, this batches changes into fewer messages and leaves the leader time for its other work.
 const PAUSE_PER_SESSION: Duration = Duration::from_micros(20);
 const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(150);
 /// A shorter pause is skipped, so a small swarm never waits.
@@ -33,8 +29,7 @@ const NODES_PER_YIELD: usize = 16;
 /// The max number of complete sets in flight. A set lists all nodes, and stays in the leader's memory until
 /// its node has read it.
 pub const MAX_COMPLETE_SETS_IN_FLIGHT: usize = 128;
-/// A complete set that is not acknowledged after this time no longer counts, because its node may never
-/// acknowledge it.
+/// After this time, an unacknowledged complete set no longer counts as in flight, because its node may never acknowledge it.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
@@ -59,7 +54,7 @@ struct SentAssignments {
 struct Subscriber {
     node_id: String,
     session: u64,
-    /// See [`crate::leader::progress::Progress::clean`].
+    /// See [`crate::leader::progress::Progress::applied_index`].
     applied_index: u64,
     /// False if the session's message queue is full.
     has_capacity: bool,
@@ -70,7 +65,7 @@ struct Subscriber {
 struct Round {
     sessions: u32,
     messages: u32,
-    /// A node has to wait for its assignments.
+    /// Whether any node is still waiting for its assignments.
     is_unfinished: bool,
 }
 
@@ -123,9 +118,7 @@ impl Feed {
                 dispatcher.send(subscriber, self.state.index, None);
                 continue;
             }
-            // Skip a node that was removed from the state: an empty set would make it stop everything. Also
-            // skip a node whose first session is not in the state yet: if it then left, nobody would know
-            // that it has the keys.
+            // Skip a node that was removed from the state: an empty set would make it stop everything. Also skip a node whose first session is not recorded yet: if the node then left, the swarm would not know that it had received the keys.
             if !self
                 .state
                 .nodes
@@ -148,7 +141,7 @@ impl Feed {
                 tokio::task::yield_now().await;
             }
         }
-        // A node that was sent nothing has just caught up without an acknowledgement.
+        // A node that needed no message has just caught up, although it sends no acknowledgement.
         if !self.catalog.withdrawn().is_empty()
             && self.release(
                 dispatcher
@@ -173,7 +166,7 @@ impl Feed {
         has_changed
     }
 
-    /// Sends the difference to what the node was sent before.
+    /// Sends a node the changes since its previous assignments.
     fn send_changes(&mut self, dispatcher: &Dispatcher, subscriber: &Subscriber, round: &mut Round) {
         let view = self.catalog.view(&subscriber.node_id);
         let index = self.state.index;
@@ -219,7 +212,7 @@ impl Dispatcher {
     fn sync_with_state(&self, old: &ClusterState, state: &ClusterState) {
         let mut inner = self.inner.lock();
         inner.set_heartbeat_period(heartbeat_period(state));
-        // A removed node can still send heartbeats for a moment, so the numbers are compared too.
+        // A removed node can still send heartbeats for a moment, so also compare the node counts.
         if old.nodes.changes_to(&state.nodes).next().is_some()
             || inner.last_heartbeats.len() > state.nodes.len()
         {

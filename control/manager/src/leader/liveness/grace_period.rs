@@ -14,8 +14,7 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// A longer gap means that this manager did not run, for example because its virtual machine was paused.
 const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
 const MAX_STALLS: usize = 256;
-/// A late node gets this much more time for each other node that is late too. So a new leader needs to open
-/// only 20 sessions a second.
+/// A late node gets this much extra time for each other late node. A new leader therefore needs to open only 20 sessions per second.
 const GRACE_PER_LATE_NODE: Duration = Duration::from_millis(50);
 
 /// Tracks when this manager could not receive heartbeats. Silence during those times says nothing about the
@@ -42,7 +41,7 @@ impl StallTracker {
         if gap > SUSPEND_THRESHOLD {
             tracing::warn!(
                 ?gap,
-                "the leader stood still: all nodes get new time for their heartbeats"
+                "the leader was suspended: restarting all heartbeat timeouts"
             );
             self.since = now;
         } else if gap > STALL_THRESHOLD {

@@ -142,7 +142,7 @@ impl Shared {
         Ok(transaction)
     }
 
-    /// Updates what is in memory for a purge of the entries up to and including `upto`.
+    /// Updates the in-memory state for a purge of the entries up to and including `upto`.
     pub(super) fn record_purge(&self, upto: LogId) {
         self.sizes.lock().purge(upto.index);
         let mut tip = self.tip.lock();

@@ -9,7 +9,7 @@ use super::LogError;
 use super::disk::Shared;
 use crate::raft::types::*;
 
-/// Returns no data once the store is closed.
+/// A reader that does not keep the log open. It returns no data once the store is closed.
 #[derive(Clone)]
 pub struct WeakLogReader(Weak<Shared>);
 

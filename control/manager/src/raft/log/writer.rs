@@ -22,7 +22,7 @@ use crate::raft::types::*;
 const QUEUE_CAPACITY: usize = 4096;
 /// The max number of operations in one commit.
 const MAX_BATCH_SIZE: usize = 256;
-/// How late the commit index may reach the disk when nothing else is written.
+/// The max delay before the commit index is written to disk when there are no other writes.
 const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) enum Op {

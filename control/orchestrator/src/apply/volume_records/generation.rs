@@ -22,7 +22,7 @@ pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut Volum
     }
 }
 
-/// Creates the record of a volume that adopts whatever data the node has under that name. Returns its id.
+/// Creates the record of a volume that adopts whatever data the node has under that name. Returns the record's id.
 pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &str) -> String {
     // Only managers know the key, so a worker cannot guess an id to claim a volume that was never assigned to
     // it.
@@ -97,7 +97,7 @@ pub fn remove_user(state: &mut ClusterState, name: &str, user: &str) {
     }
 }
 
-/// Starts a new generation, which is higher than that of all known data of the volume.
+/// Starts a new generation with a number higher than any generation that is known for the volume.
 pub fn start_generation(record: &mut VolumeRecord, at: ApplyContext, source: VolumeSource) {
     let generations = record.replicas.iter().map(|replica| replica.marker.generation);
     record.generation = at.index.max(generations.fold(record.generation, u64::max) + 1);

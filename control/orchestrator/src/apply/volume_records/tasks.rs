@@ -36,9 +36,7 @@ pub fn on_created(state: &mut ClusterState, task: &mut Task) {
     }
 }
 
-/// Whether a redeployed slot may get a new volume, as in Swarm. It may if its constraints exclude the old
-/// node, or if it is an additional replica and the old node accepts no tasks. A volume that was moved, backed
-/// up or replicated is never left behind.
+/// Whether a redeployed slot may get a new volume, as in Swarm. This is allowed if the slot's constraints exclude the old node, or if the slot is an additional replica and the old node accepts no tasks. A volume that was moved, backed up or replicated is never left behind.
 fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) -> bool {
     let is_available = state.nodes.get(&record.node_id).is_some_and(|node| {
         node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
@@ -118,7 +116,7 @@ fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &str, task: 
     let has_backup = record.source() == VolumeSource::Backup;
     let mut users = record.users.clone();
     if !has_backup && !task.preassigned {
-        // Other replicas were on the same node only by chance.
+        // Drop the service's other replicas from the users: they were on the same node only by chance.
         let is_sibling = |user: &String| {
             let slot = lookup::slot_of(state, user);
             slot.is_some_and(|(service, slot)| service.id == task.service_id && slot != task.slot)

@@ -52,7 +52,7 @@ enum JobSlotState<'a> {
     /// The task has failed, and its restart policy does not allow a replacement.
     Failed(&'a Task),
     Completed,
-    /// The slot is empty, or all its tasks are no longer wanted.
+    /// The slot is empty, or all its tasks have been asked to stop.
     Vacant,
 }
 

@@ -48,7 +48,7 @@ impl<'a> Policy<'a> {
             policy.excluded.extend(all.map(|volume| (volume, reason.clone())));
         }
         for (service, task, mut volumes) in writers {
-            // A cluster's volume stays excluded even if another task writes to it too.
+            // A volume of clustered software stays excluded even if another task writes to it too.
             volumes.retain(|volume| !cluster_volumes.contains_key(volume));
             let writers = vec![(service, task)];
             policy.add(ConsistencyGroup { volumes, writers });

@@ -103,7 +103,7 @@ fn cancel_if_overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> O
     })
 }
 
-/// Returns the reason if the node's data must not become the newest backup of these volumes.
+/// Checks whether the node's data may become the newest backup of these volumes. Returns the reason if it may not.
 pub fn invalid_data_reason(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
     let mut records = names
         .iter()
@@ -121,7 +121,7 @@ pub fn invalid_data_reason(state: &ClusterState, node_id: &str, names: &[String]
     })
 }
 
-/// Returns the reason if no job may start on these volumes now.
+/// Checks whether a job may start on these volumes now. Returns the reason if it may not.
 pub fn busy_reason(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
     let moves = state
         .volume_moves

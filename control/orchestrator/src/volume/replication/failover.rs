@@ -75,7 +75,7 @@ fn rejoin_advice(state: &ClusterState, node_id: &str) -> Option<String> {
     })
 }
 
-/// Tells users how to recover while a node with data is down.
+/// Returns advice for users on how to recover while a node with data is down.
 pub fn recovery_advice(state: &ClusterState, node_id: &str) -> String {
     let name = candidates::node_reference(state, node_id);
     if let Some(advice) = rejoin_advice(state, node_id) {
@@ -196,8 +196,7 @@ pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &Vo
     })
 }
 
-/// Returns the reason if the node must not be removed yet. Its tasks would start elsewhere without their
-/// data, although a standby copy exists.
+/// Checks whether the node may be removed, and returns the reason if not. Removal is refused if the node's tasks would start elsewhere without their data although a standby copy exists.
 pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Option<String> {
     // A standby node that is down may only be rebooting.
     let replication = needed_standbys(state, node_id).find(|replication| {

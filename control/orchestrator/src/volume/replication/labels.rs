@@ -22,6 +22,8 @@ pub const FAILOVER: &str = "skep.volume.failover";
 pub const DEFAULT_INTERVAL: Nanos = 60 * SECOND;
 pub const DEFAULT_PAUSE: Nanos = SECOND;
 
+/// Parses a replication interval.
+///
 /// # Errors
 /// The text is not a valid replication interval.
 pub fn parse_interval(text: &str) -> Result<Nanos, String> {
@@ -29,6 +31,8 @@ pub fn parse_interval(text: &str) -> Result<Nanos, String> {
         .ok_or_else(|| "a duration such as 1m is expected, from 1s to 24h".to_string())
 }
 
+/// Parses the constraints for standby nodes.
+///
 /// # Errors
 /// The text is not a valid value for the label [`NODES`].
 pub fn parse_nodes(text: &str) -> Result<Vec<Constraint>, String> {
@@ -38,7 +42,7 @@ pub fn parse_nodes(text: &str) -> Result<Vec<Constraint>, String> {
     }
 }
 
-/// Whether the node meets a value of the label [`NODES`]. No node meets an invalid value.
+/// Whether the node meets the constraints in `text`, a value of the label [`NODES`]. No node meets invalid constraints.
 pub fn allows(text: &str, node: &Node) -> bool {
     parse_nodes(text).is_ok_and(|constraints| constraint::all_met(&constraints, node))
 }
@@ -70,6 +74,8 @@ pub fn is_enabled(spec: &ServiceSpec) -> bool {
     get(spec, REPLICATION) == "on" || interval(spec).is_some()
 }
 
+/// Checks that the replication and failover labels are consistent.
+///
 /// # Errors
 /// The labels contradict each other.
 pub fn check(spec: &ServiceSpec) -> Result<(), String> {

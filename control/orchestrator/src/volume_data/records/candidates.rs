@@ -102,7 +102,7 @@ pub fn node_reference<'a>(state: &'a ClusterState, node_id: &'a str) -> &'a str 
     }
 }
 
-/// Describes what keeps the tasks from starting.
+/// Describes the problem that keeps the tasks from starting.
 pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> String {
     let name = &record.name;
     let host = &record.hostname;

@@ -9,8 +9,7 @@ use crate::state::ClusterState;
 pub enum Decision<'a> {
     /// The tasks may start: the volumes have valid data, or its source is already decided.
     Start,
-    /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each volume
-    /// gets a new generation that starts from its backup, or empty if it has none.
+    /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each volume gets a new generation. That generation starts from the volume's backup, or empty if there is no backup.
     Recover(Vec<&'a VolumeRecord>),
     /// The tasks wait because of this volume.
     Wait(&'a VolumeRecord, Reason<'a>),
@@ -87,8 +86,7 @@ pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether the node may adopt what is on its disk. That requires that no other data of the volume is known,
-/// or can still turn up.
+/// Whether the node may adopt the data on its disk. That requires that no other data of the volume is known, and that none can appear later.
 pub fn may_adopt(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.is_established && !may_be_outdated(state, record) && !lookup::is_protected(state, record)
 }

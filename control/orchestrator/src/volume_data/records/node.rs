@@ -1,5 +1,4 @@
-//! The node's part of the decision: compares the state on disk with a [`VolumeAssignment`].
-//! `agent/volume/src/identity/` reads the disk, and executes the steps.
+//! Decides on a node what to do with a volume, by comparing the state on disk with a [`VolumeAssignment`]. `agent/volume/src/identity/` reads the disk, and executes the steps.
 
 use skep_model::*;
 

@@ -1,4 +1,4 @@
-//! Tells the scheduler on which node a task finds the data of its local volumes.
+//! Determines for the scheduler which node has the data of a task's local volumes.
 
 use std::sync::Arc;
 
@@ -76,7 +76,7 @@ pub fn failed_precondition<'a>(group: &VolumeGroup<'a>) -> Option<(&'a VolumeRec
     is_full.then_some((record, Reason::NoFreeNode))
 }
 
-/// Returns the nodes that cannot take those volumes of the group that have no node yet.
+/// Returns the nodes that cannot take the group's unplaced volumes.
 fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     let state = group.state;
     let mut exclusions = Vec::new();
@@ -108,7 +108,7 @@ fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     if !state.ready_nodes().any(|node| is_eligible(&exclusions, node)) {
         return exclusions;
     }
-    // All tasks follow the first one, so its node must suit the others too.
+    // All tasks of the group go to the first task's node, so that node must suit the other tasks too.
     for node_id in state.nodes.keys() {
         let mut others = group.tasks.iter().skip(1);
         if let Some(task) = others.find(|task| !lookup::allows(state, task, node_id)) {
@@ -132,7 +132,7 @@ fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     exclusions
 }
 
-/// Whether the volume's backup will be restored over whatever its next node has under that name.
+/// Whether the volume's backup will be restored on its next node, replacing any data of that name there.
 fn needs_restore(group: &VolumeGroup, record: &VolumeRecord) -> bool {
     match record.has_data() {
         true => lookup::is_lost(group.state, record) && group.backup_of(record).is_some(),

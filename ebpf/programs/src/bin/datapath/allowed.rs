@@ -12,7 +12,7 @@ use crate::maps::{ALLOWED, PEERS};
 use crate::scratch::Scratch;
 use crate::verdict::{Code, UNDECIDED, drop, refuse};
 
-/// Runs on the entry node, for each packet to a port with an allow list.
+/// Checks the client against the port's allow list. Runs on the entry node, for each packet to a port with such a list.
 #[inline(never)]
 pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Code {
     let headers = &scratch.headers;
@@ -25,14 +25,14 @@ pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Code {
     if ALLOWED.get(Key::new(AllowedKey::BITS, key)).is_some() {
         return UNDECIDED;
     }
-    // SAFETY: only its presence matters.
+    // SAFETY: only the entry's presence matters.
     if unsafe { PEERS.get(address) }.is_some() && !is_secondary(ifindex) {
         return UNDECIDED;
     }
     if headers.protocol != TCP || headers.form == FORM_ERROR || headers.opens() {
         return drop(DropReason::NotAllowed);
     }
-    // The client's answer to the reset tells the task that the connection is over.
+    // Let resets through: the client's response to our reset shows the task that the connection is over.
     if headers.tcp_flags & TCP_RST != 0 {
         return UNDECIDED;
     }

@@ -1,6 +1,4 @@
-//! Answers ARP requests from containers for addresses in their network. Also answers requests from outside
-//! for a floating IP that this node holds. Drops packets with forged ARP senders. `neighbour.rs` handles
-//! IPv6.
+//! Answers ARP requests from containers for addresses in their network. Also answers requests from outside for a floating IP that is active on this node. Drops packets with forged ARP senders. `neighbour.rs` handles IPv6.
 
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, OWN_INGRESS, SourceKey};
@@ -27,7 +25,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
         container: scratch.container,
         address: Address::v4(arp_sender(scratch.network, arp.sender_mac, arp.sender_be)),
     };
-    // SAFETY: plain numbers.
+    // SAFETY: the value consists of plain numbers.
     let Some(source) = (unsafe { SOURCES.get(key) }) else {
         return drop(DropReason::SpoofedArp);
     };
@@ -39,8 +37,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     if !arp.request || arp.target_be == arp.sender_be {
         return drop(DropReason::ArpUnknown);
     }
-    // A task answers the clients of published ports from its floating IP. Such a client may have any
-    // address, also one in a subnet of the task.
+    // A task replies to the clients of published ports from its address on the ingress network. Such a client may have any address, even one in a subnet of the task.
     let is_for_client = arp.sender_be == scratch.ingress_be;
     // A container may send a reply, and thus its ARP request, on an interface that does not have the source
     // address.
@@ -61,7 +58,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
 /// Whether the address exists in the network. The resolver exists in every network.
 #[inline(always)]
 fn is_neighbour(network: u32, target_be: u32) -> bool {
-    // SAFETY: plain numbers that user space replaces as a whole.
+    // SAFETY: the values are plain numbers, and user space replaces each value as a whole.
     target_be == resolver_be()
         || unsafe { ENDPOINTS.get(endpoint_key(network, target_be)) }.is_some()
         || unsafe { NETWORKS.get(network) }.is_some_and(|n| n.gateway == Address::v4(target_be))
@@ -83,8 +80,7 @@ pub fn from_host(skb: &mut Skb) -> Code {
     out_of(skb, ifindex)
 }
 
-/// Handles ARP from outside. Only the holder answers for a floating IP, and only during its lease. So a
-/// node without a running agent stops answering, even if its stack still has the address.
+/// Handles ARP from outside. Only the active node answers for a floating IP, and only during its lease. So a node without a running agent stops answering, even if its stack still has the address.
 #[inline(never)]
 pub fn from_uplink(skb: &mut Skb) -> Code {
     let Some(arp) = parse::arp(skb) else {
@@ -93,7 +89,7 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     if !arp.request {
         return PASS;
     }
-    // SAFETY: plain numbers that user space replaces as a whole.
+    // SAFETY: the values are plain numbers, and user space replaces each value as a whole.
     let Some(own) = (unsafe { OWN_ADDRESSES.get(Address::v4(arp.target_be)) }) else {
         return PASS;
     };
@@ -121,14 +117,14 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
 /// The end of this node's lease on a floating IP, or 0.
 #[inline(always)]
 pub fn until_ns<A: Ip>(address_be: A) -> u64 {
-    // SAFETY: plain numbers that user space replaces as a whole.
+    // SAFETY: the values are plain numbers, and user space replaces each value as a whole.
     unsafe { HOLDERS.get(address_be.address()) }.map_or(0, |holder| holder.until_ns)
 }
 
 /// The clock of [`until_ns`].
 #[inline(always)]
 pub fn now_ns() -> u64 {
-    // SAFETY: helper without arguments.
+    // SAFETY: the helper takes no arguments.
     unsafe { bpf_ktime_get_ns() }
 }
 
@@ -147,6 +143,6 @@ pub fn own_mac(container: u32, mac: [u8; 6], likely_be: u32) -> bool {
         container,
         address: Address::v4(address_be),
     };
-    // SAFETY: only its presence matters.
+    // SAFETY: only the entry's presence matters.
     unsafe { SOURCES.get(key) }.is_some()
 }

@@ -15,8 +15,7 @@ use crate::maps::{NODES, mark, node};
 use crate::scratch::{NO_PORT, Scratch};
 use crate::{flow_lookup, flow_routes, row};
 
-/// Steps of a search between two visits. A version takes five steps, and only versions that change the row
-/// count.
+/// The max number of search steps before the packet goes to the next node. Each version of the task list takes five steps, and only versions that change the row count.
 const MAX_STEPS: u32 = 4096;
 
 impl<A: Family> Node for Scratch<A> {
@@ -88,7 +87,7 @@ impl<A: Family> Node for Scratch<A> {
 
     #[inline(always)]
     fn route(&mut self) -> Option<RouteValue> {
-        // A route may outlive its node's membership.
+        // Ignore a route to a node that has left the swarm.
         flow_routes::find(self).filter(|route| route.node == node() || self.is_member(route.node))
     }
 

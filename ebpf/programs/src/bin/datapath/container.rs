@@ -26,7 +26,7 @@ use crate::{arp, flows, gwbridge, mesh, routed, send, vip};
 const DNS_PORT: u16 = 53;
 const FOREIGN_SOURCE: Code = drop(DropReason::SpoofedAddress);
 
-/// `handle_neighbour` handles ARP or neighbour discovery.
+/// Handles one packet from a container. The callback `handle_neighbour` handles ARP or neighbour discovery.
 #[inline(always)]
 pub fn run<A: Family>(
     skb: &mut Skb,
@@ -128,8 +128,7 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &Scratch<A>) -> Code {
     PASS
 }
 
-/// Looks up a source address of another of the container's interfaces. Returns `false` if the container does
-/// not own it.
+/// Looks up a source address that belongs to another interface of the container. Returns `false` if the container does not own the address.
 #[inline(always)]
 fn find_source<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let key = SourceKey {
@@ -216,7 +215,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
 
 #[inline(always)]
 fn has_endpoint<A: Family>(network: u32, address_be: A) -> bool {
-    // SAFETY: only its presence matters.
+    // SAFETY: only the entry's presence matters.
     unsafe { ENDPOINTS.get(endpoint_key(network, address_be)) }.is_some()
 }
 

@@ -132,7 +132,7 @@ impl Family for Address {
         difference == 0
     }
 
-    /// The node's own connections to published ports are always translated to IPv4.
+    /// Always false, because the node's own connections to published ports are always translated to IPv4.
     #[inline(always)]
     fn is_host_placeholder(self) -> bool {
         false
@@ -144,10 +144,10 @@ impl Family for Address {
         params.__bindgen_anon_4.ipv6_dst = destination.words_be;
     }
 
-    /// Containers send IPv6 packets even on IPv4-only networks.
+    /// Distinguishes IPv4-only interfaces from unknown ones, because containers send IPv6 packets even on IPv4-only networks.
     #[inline(always)]
     fn unknown(ifindex: u32) -> DropReason {
-        // SAFETY: only its presence matters.
+        // SAFETY: only the entry's presence matters.
         if unsafe { INTERFACES.get(ifindex) }.is_some() {
             DropReason::UnsupportedProtocol
         } else {
@@ -155,7 +155,7 @@ impl Family for Address {
         }
     }
 
-    /// Containers also send multicast listener reports, but the overlay has no multicast routers.
+    /// Drops multicast. Containers send multicast listener reports, but the overlay has no multicast routers.
     #[inline(always)]
     fn classify(headers: &Headers<Self>) -> Code {
         if is_discovery(headers) {

@@ -78,9 +78,7 @@ impl Frame {
     }
 }
 
-/// Whether the packet is VXLAN. Such packets go to the stack, unless [`accepts`] selects the fast path. This
-/// check runs first and reads the packet directly, because all overlay traffic passes it. VXLAN packets with
-/// IP options or non-linear headers are missed, and reach the stack through `uplink.rs`.
+/// Whether the packet is VXLAN. Such packets go to the stack, unless [`accepts`] selects the fast path. This check runs first and reads the packet directly, because it runs for all overlay traffic. It misses VXLAN packets with IP options or non-linear headers. Those reach the stack through `uplink.rs`.
 #[inline(always)]
 pub fn is_vxlan(context: &TcContext) -> bool {
     const PLAIN: u8 = 0x45;
@@ -132,7 +130,7 @@ pub fn accepts(context: &TcContext) -> bool {
     // SAFETY: helper without arguments.
     let now_ms = (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000) as u32;
     let is_big = is_gso || u16::from_be(frame.word_be(INNER + 2)) > MAX_SMALL_LEN;
-    // SAFETY, for both: one number that any CPU may write.
+    // SAFETY, for both accesses: the value is one integer that any CPU may write.
     let before_ms = unsafe { *last_ms };
     if is_big && before_ms != now_ms {
         unsafe { *last_ms = now_ms };
@@ -169,8 +167,7 @@ pub fn decapsulate(context: &TcContext) -> Code {
     let destination_be = frame.double_be(L3 + 16);
     let vni = frame.double_be(L3 + 32).to_be() >> 8;
     let macs: [u8; 12] = core::array::from_fn(|at| frame.byte(L3 + 36 + at));
-    // The kernel would drop a packet from the node's own address. The node is in its own table of peers, so
-    // `from_overlay` would not.
+    // Drop a packet from the node's own address, as the kernel would. `from_overlay` would accept it, because the node is in its own peer table.
     if remote.to_be() == destination_be {
         return drop(DropReason::UnknownPeer);
     }

@@ -17,7 +17,7 @@ pub fn must_retransmit<A: Family>(scratch: &Scratch<A>) -> u32 {
     let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
         return 0;
     };
-    // SAFETY, here and below: plain numbers that any CPU may write.
+    // SAFETY, here and below: the values are plain integers that any CPU may write.
     if !unsafe { &mut *handshakes }.begin(scratch.now_s, half_open_flows()) {
         return 0;
     }

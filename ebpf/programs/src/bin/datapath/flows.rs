@@ -201,9 +201,7 @@ pub fn create<A: Family>(scratch: &mut Scratch<A>, kind: u8) -> bool {
     {
         return false;
     }
-    // The kernel first evicts entries that were never looked up (kernel/bpf/bpf_lru_list.c). Without this
-    // look-up, a UDP flow that waits for its answer would be evicted before older flows that have had theirs.
-    // A task's kernel answers a SYN at once.
+    // The kernel first evicts entries that were never looked up (kernel/bpf/bpf_lru_list.c). Without this look-up, a UDP flow that awaits its response would be evicted before older, completed flows. TCP needs no look-up, because the task's kernel responds to a SYN immediately.
     scratch.key.protocol == TCP || table.get_ptr(&scratch.key).is_some()
 }
 
@@ -309,8 +307,7 @@ pub fn forget(key: &FlowKey) {
     HALF_OPEN.remove(key).unwrap_or(());
 }
 
-/// Writes only on change. The two directions run on different CPUs, so a write per packet would bounce the
-/// cache line.
+/// Updates the timestamp only if it has changed. The two directions run on different CPUs, so a write per packet would bounce the cache line.
 #[inline(always)]
 fn update_last_seen<A: Family>(scratch: &Scratch<A>, value: &mut FlowValue) {
     if value.last_seen_s != scratch.now_s {
@@ -337,7 +334,7 @@ fn set_fragment_key<A: Family>(scratch: &mut Scratch<A>, network: u32) {
     };
 }
 
-/// Gives later fragments the ports of the first. `false`: the first one was not seen.
+/// Saves the ports of a first fragment, or looks them up for a later fragment. Returns `false` if the first fragment was not seen or the insert fails.
 #[inline(always)]
 pub fn fragment_ports<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let headers = &scratch.headers;

@@ -73,18 +73,18 @@ pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
 #[inline(always)]
 fn rewrite<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> bool {
     let is_done = translate(skb, scratch) == 0;
-    // `watch.rs` would report this address as a task that a load balancer chose.
+    // Clear the address, or `watch.rs` would report it as a task that a load balancer chose.
     scratch.to.destination_be = A::default();
     is_done
 }
 
 #[inline(always)]
 fn entry_of<A: Family>(address_be: A) -> Option<&'static HostAliasValue> {
-    // SAFETY, here and below: plain numbers that user space replaces as a whole.
+    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
     unsafe { HOST_ALIASES.get(address_be.address().to_v4()?) }
 }
 
-/// Floating IPs do not count as the host's, because they move to other nodes while connections are open.
+/// Whether the address belongs to the host. Floating IPs do not count, because they move to other nodes while connections are open.
 #[inline(always)]
 fn is_host<A: Family>(entry: &HostAliasValue, address_be: A) -> bool {
     let address = address_be.address();

@@ -29,7 +29,7 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
     if skb.vlan_id() != 0 {
         return IGNORE;
     }
-    // SAFETY, here and below: plain numbers that user space replaces as a whole.
+    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
     let Some(uplink) = (unsafe { UPLINKS.get(skb.ifindex()) }) else {
         return 0;
     };
@@ -55,7 +55,7 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
     u32::from(uplink.flags)
 }
 
-/// Comparing arrays would call `memcmp`.
+/// Converts a MAC address to an integer, because comparing arrays would call `memcmp`.
 #[inline(always)]
 fn as_number([a, b, c, d, e, f]: [u8; 6]) -> u64 {
     u64::from_ne_bytes([a, b, c, d, e, f, 0, 0])
@@ -66,12 +66,9 @@ pub fn is_secondary(ifindex: u32) -> bool {
     unsafe { UPLINKS.get(ifindex) }.is_some_and(|uplink| uplink.flags & UPLINK_SECONDARY != 0)
 }
 
-/// Chooses the interface for a reply. `owner` has the dialed address, and the route to the client leads out
-/// of `routed` (0: no route).
+/// Chooses the interface for a reply. `owner` is the interface with the dialed address. `routed` is the interface of the route to the client, or 0 if there is no route.
 ///
-/// The route decides, because a VPN client may dial the address of another interface. If both interfaces have
-/// a default route, the reply leaves by `owner`, because providers drop packets with another provider's
-/// source address.
+/// `routed` is preferred, because a VPN client may dial the address of another interface. If both interfaces have a default route, the reply leaves through `owner`, because ISPs drop packets with another ISP's source address.
 #[inline(never)]
 pub fn reply_interface(owner: u32, routed: u32) -> u32 {
     match unsafe { (UPLINKS.get(owner), UPLINKS.get(routed)) } {

@@ -96,7 +96,7 @@ fn is_open() -> bool {
     maps::gated() == 0 || maps::GATE.get(0).is_some_and(|open| *open != 0)
 }
 
-/// Ingress of the host side of a container's veth: what a container sends.
+/// Handles packets that a container sends. Runs on ingress of the host side of its veth pair.
 #[classifier]
 pub fn from_container(context: TcContext) -> i32 {
     let otherwise = verdict::drop(DropReason::UnsupportedProtocol);
@@ -111,7 +111,7 @@ pub fn from_container_v6(context: TcContext) -> i32 {
     })
 }
 
-/// Ingress of the VXLAN device: what other nodes send.
+/// Handles packets from other nodes. Runs on ingress of the VXLAN device.
 #[classifier]
 pub fn from_overlay(context: TcContext) -> i32 {
     let otherwise = verdict::drop(DropReason::UnsupportedProtocol);
@@ -123,7 +123,7 @@ pub fn from_overlay_v6(context: TcContext) -> i32 {
     run::<Address>(&context, overlay::run)
 }
 
-/// Ingress of an uplink: what outside clients send.
+/// Handles packets from outside clients. Runs on ingress of an uplink.
 #[classifier]
 pub fn from_uplink(context: TcContext) -> i32 {
     if !is_open() {
@@ -148,7 +148,7 @@ pub fn from_uplink_v6(context: TcContext) -> i32 {
     run::<Address>(&context, uplink::run)
 }
 
-/// Ingress of the far end of the node's own veth pair: what the node's sockets send to its published ports.
+/// Handles packets from the node's sockets to its published ports. Runs on ingress of the far end of the node's own veth pair.
 #[classifier]
 pub fn from_host(context: TcContext) -> i32 {
     if !is_open() {

@@ -27,10 +27,10 @@ pub static ENDPOINTS: HashMap<EndpointKey, EndpointValue> = HashMap::pinned(262_
 pub static BACKENDS: HashMap<BackendKey, BackendValue> = HashMap::pinned(262_144, BPF_F_NO_PREALLOC);
 #[map]
 pub static NODES: HashMap<u32, NodeValue> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
-/// This node's own outer address; 0: not in the tables yet.
+/// This node's underlay address, or 0 if it is not set yet.
 #[map]
 pub static OWN_UNDERLAY: Array<u32> = Array::pinned(1, 0);
-/// The TCP port on which containers may read the node's metrics, in network order; 0: none.
+/// The TCP port on which containers may read the node's metrics, in network order, or 0 if there is none.
 #[map]
 pub static METRICS_PORT: Array<u32> = Array::pinned(1, 0);
 /// Outer source address to node index.
@@ -63,10 +63,10 @@ pub static TASKS: Array<TaskValue> = Array::pinned(MAX_TASKS, 0);
 /// few flows.
 #[map]
 pub static FLOWS: HashMap<FlowKey, FlowValue> = HashMap::pinned(131_072, BPF_F_NO_PREALLOC);
-/// Routes to displaced flows. User space removes the expired ones.
+/// Routes to flows that are not on the node that their hash selects. User space removes expired routes.
 #[map]
 pub static ROUTES: HashMap<RouteKey, RouteValue> = HashMap::pinned(262_144, BPF_F_NO_PREALLOC);
-/// The other flows: see [`state::HalfOpen`].
+/// Flows that are not established. See [`state::HalfOpen`].
 #[map]
 pub static HALF_OPEN: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(16_384, 0);
 #[map]
@@ -78,7 +78,7 @@ pub static HALF_OPEN_BUSY: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8
 pub static HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
 #[map]
 pub static FRAGMENTS: LruHashMap<FragmentKey, FragmentValue> = LruHashMap::pinned(8_192, 0);
-/// The hashes of TCP connections that the firewall passes on to other hosts: see `passed`.
+/// The hashes of TCP connections that the firewall forwards to other hosts. See `passed.rs`.
 #[map]
 pub static PASSED_FLOWS: LruHashMap<u32, u32> = LruHashMap::with_max_entries(8_192, 0);
 /// The previous layout's tables during an upgrade (see `flows::find`). At other times, these maps are empty
@@ -103,7 +103,7 @@ pub static BULK: Array<u32> = Array::with_max_entries(BULK_SLOTS, 0);
 /// Datagrams with another node's source address: see [`FOREIGN_MAGIC`].
 #[map]
 pub static FOREIGN: Queue<[u8; FOREIGN_LENGTH]> = Queue::pinned(2048, 0);
-/// The second of the last failed insert into `FLOWS`. It makes user space evict flows.
+/// The time of the last failed insert into `FLOWS`, in seconds. It signals user space to evict flows.
 #[map]
 pub static PRESSURE: Array<u32> = Array::pinned(1, 0);
 /// 1 while no flow has ever had a SNAT port. Look-ups then skip the SNAT ports.
@@ -114,7 +114,7 @@ pub static HANDSHAKES: Array<Handshakes> = Array::with_max_entries(1, 0);
 /// The recent SYNs during a flood.
 #[map]
 pub static HEARD: Array<RecentSyns> = Array::with_max_entries(SYN_BUCKETS, 0);
-/// Clients from outside that lately finished a handshake.
+/// Outside clients that recently completed a handshake.
 #[map]
 pub static KNOWN: Array<VerifiedClient> = Array::with_max_entries(SYN_BUCKETS, 0);
 /// How many UDP flows each bucket of senders has opened in this second.
@@ -136,13 +136,13 @@ pub static WORK_V6: PerCpuArray<Scratch<Address>> = PerCpuArray::with_max_entrie
 #[map]
 pub static PROGRAMS: ProgramArray = ProgramArray::pinned(4, 0);
 
-/// See `watch`. The kernel clears it when the agent ends.
+/// The sampling programs of `watch.rs`. The kernel clears this map when the agent exits.
 #[map]
 pub static WATCH: ProgramArray = ProgramArray::with_max_entries(2, 0);
 /// The number of the current sampling window. See `src/sampler.rs`.
 #[map]
 pub static PIECE: Array<u32> = Array::with_max_entries(1, 0);
-/// The loader sets the size.
+/// The packet samples for `skep flows`. The loader sets the size.
 #[map]
 pub static SAMPLES: RingBuf = RingBuf::with_byte_size(1 << 16, 0);
 
@@ -224,7 +224,7 @@ pub fn mark(node: u32) -> u32 {
     unsafe { MARKS.get(node) }.copied().unwrap_or(0)
 }
 
-/// Whether the node is dead. A node whose agent alone is down keeps its flows.
+/// Whether the node is dead. If only its agent is down, a node keeps its flows.
 #[inline(always)]
 pub fn is_gone(node: u32) -> bool {
     mark(node) == MARK_GONE

@@ -26,7 +26,7 @@ use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::{flood, flows, link_layer, row};
 
-/// Finds the published port the packet is for, and hashes its flow. `false`: not published.
+/// Looks up the packet's published port, and hashes its flow. Returns `false` if the port is not published.
 #[inline(always)]
 pub fn look_up<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let tuple = scratch.headers.tuple;
@@ -39,7 +39,7 @@ pub fn look_up<A: Family>(scratch: &mut Scratch<A>) -> bool {
         protocol: u16::from(scratch.headers.protocol) | A::PUBLISHED,
         port_be: tuple.destination_port_be,
     };
-    // SAFETY, here and below: plain numbers that user space replaces as a whole.
+    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
     let Some(published) = (unsafe { PUBLISHED.get(key) }) else {
         return false;
     };
@@ -77,8 +77,7 @@ fn set_value<A: Family>(scratch: &mut Scratch<A>, client_port_be: u16, task: Add
 }
 
 global! {
-    /// Handles a client's packet after [`look_up`]. Requires `entry`, `origin` and `return_path`, and `mesh`
-    /// for a packet from another node.
+    /// Handles a client's packet after [`look_up`]. The caller must set `entry`, `origin` and `return_path` in `scratch`. For a packet from another node, it must also set `mesh`.
     pub fn forward(skb, scratch) = decide_and_execute
 }
 
@@ -93,7 +92,7 @@ fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Cod
     execute(skb, scratch)
 }
 
-/// A separate function, so that its stack is not in use while [`decide`] runs.
+/// Executes the chosen action. This is a separate function, so that it uses no stack while [`decide`] runs.
 #[inline(never)]
 fn execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     match scratch.mesh.action {
@@ -283,9 +282,7 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     }
 }
 
-/// Selects the node through which a reply leaves. For a floating IP, this is the current holder, so that
-/// a failover moves all flows at once, including idle ones. Otherwise, it is the entry node `remembered`. If
-/// that node is marked, this node is used if it also has the address, as with anycast.
+/// Selects the node through which a reply leaves. For a floating IP, this is its active node, so that a failover moves all flows at once, including idle ones. Otherwise, it is the flow's entry node, `remembered`. If the entry node is dead or silent and this node also has the address (as with anycast), the reply leaves from this node.
 #[inline(always)]
 pub fn exit<A: Family>(scratch: &Scratch<A>, flags: u32, dialed_be: A, remembered: u32) -> u32 {
     let here = node();
@@ -314,8 +311,7 @@ fn is_own<A: Family>(address_be: A) -> bool {
     unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some()
 }
 
-/// Sends a translated reply from its exit node. Any node may send from a floating IP, even if it is not
-/// the holder.
+/// Sends a translated reply from its exit node. Any node may send from a floating IP, even if it is not the active node.
 #[inline(always)]
 pub fn leave<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {
     if source_be.is_host_placeholder() {
@@ -348,7 +344,7 @@ fn to_host(skb: &mut Skb) -> Code {
 /// The source address of "packet too big" errors to a container.
 #[inline(always)]
 fn gateway_of<A: Family>(scratch: &Scratch<A>) -> A {
-    // SAFETY: plain numbers that user space replaces as a whole.
+    // SAFETY: the value is plain integers, and user space replaces entries atomically.
     match unsafe { NETWORKS.get(scratch.network | A::KEY_BIT) } {
         Some(network) => A::of(&network.gateway),
         None => scratch.headers.destination_be,

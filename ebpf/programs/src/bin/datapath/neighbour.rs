@@ -79,9 +79,7 @@ pub fn is_solicitation(skb: &Skb) -> bool {
         && byte[0] == SOLICITATION
 }
 
-/// Handles a solicitation from outside, and leaves other packets undecided. The holder's kernel answers for
-/// a floating IP. A node whose agent hangs keeps the address for longer than its lease, so its kernel
-/// must not see the solicitation.
+/// Handles a solicitation from outside, and leaves other packets undecided. The active node's kernel responds for a floating IP. If the agent hangs, the node keeps the address after its lease has expired. Its kernel must then not see the solicitation.
 #[inline(never)]
 pub fn from_uplink(skb: &mut Skb) -> Code {
     if !is_solicitation(skb) {
@@ -91,7 +89,7 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     if skb.load_ipv6_address(TARGET_OFFSET, &mut target).is_err() {
         return PASS;
     }
-    // SAFETY: plain numbers that user space replaces as a whole.
+    // SAFETY: the value is plain integers, and user space replaces entries atomically.
     let is_ingress = unsafe { OWN_ADDRESSES.get(target) }.is_some_and(|own| own.flags & OWN_INGRESS != 0);
     if is_ingress && until_ns(target) <= now_ns() {
         return drop(DropReason::IngressArp);
@@ -125,7 +123,7 @@ fn is_link_local(address: &Address) -> bool {
 /// Whether the address exists in the network.
 #[inline(always)]
 fn is_neighbour(network: u32, target: &Address) -> bool {
-    // SAFETY: plain numbers that user space replaces as a whole.
+    // SAFETY: the values are plain integers, and user space replaces entries atomically.
     unsafe { ENDPOINTS.get(endpoint_key(network, *target)) }.is_some()
         || unsafe { NETWORKS.get(network | KEY_V6) }.is_some_and(|n| n.gateway == *target)
 }

@@ -77,14 +77,13 @@ fn sender(skb: &Skb, encrypted: bool) -> Option<(u32, u32)> {
     }
 }
 
-/// `remote` is in host order. An address inside the tunnel counts only there, because anybody can forge it
-/// outside.
+/// Looks up the node with the outer address `remote` (host order). A tunnel address is accepted only from the encrypted tunnel, because anybody can forge it outside the tunnel.
 #[inline(always)]
 fn ipv4_peer(remote: u32, encrypted: bool) -> Option<u32> {
     if encrypted != is_tunnel_address(remote) {
         return None;
     }
-    // SAFETY, here and below: plain numbers that user space replaces as a whole.
+    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
     unsafe { PEERS.get(Address::v4(remote.to_be())) }.copied()
 }
 

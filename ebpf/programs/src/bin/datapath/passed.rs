@@ -1,6 +1,4 @@
-//! Leaves connections to the node's firewall while a port's service still runs in Docker Swarm: the firewall
-//! passes them on to other hosts (`agent/migrate/src/port_forwarding.rs`). When the routing mesh takes the
-//! port over, the TCP connections that were seen until then stay there.
+//! Leaves a port's connections to the node's firewall while its service still runs in Docker Swarm. The firewall forwards them to other hosts (`agent/migrate/src/port_forwarding.rs`). When the routing mesh takes over the port, existing TCP connections keep going through the firewall.
 
 use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::published::{PASSED, WAS_PASSED};
@@ -10,7 +8,7 @@ use crate::family::Family;
 use crate::maps::PASSED_FLOWS;
 use crate::scratch::Scratch;
 
-/// Whether the packet goes to the node's stack. `mesh::look_up` has found its port.
+/// Whether the packet must go to the node's stack. Call this after `mesh::look_up` has found its port.
 #[inline(always)]
 pub fn is_passed<A: Family>(scratch: &Scratch<A>) -> bool {
     let flags = scratch.published.flags;
@@ -31,7 +29,7 @@ pub fn is_passed<A: Family>(scratch: &Scratch<A>) -> bool {
         return true;
     }
     if is_known && scratch.headers.opens() {
-        // The client uses its port for a new connection. Only another CPU can have removed the entry.
+        // The client reuses its port for a new connection. The removal fails only if another CPU was faster.
         PASSED_FLOWS.remove(scratch.hash).unwrap_or(());
         return false;
     }

@@ -1,6 +1,4 @@
-//! Answers a refused packet with a TCP reset or an ICMP error ("port unreachable", "packet too big"). Also
-//! answers pings to virtual IPs and floating IPs. This file decides which packets get no answer, and how
-//! much of a packet an ICMP error quotes. `src/response.rs` builds the headers.
+//! Responds to a refused packet with a TCP reset or an ICMP error ("port unreachable", "packet too big"). Also responds to pings to virtual IPs and floating IPs. This file decides which packets get no response, and how much of a packet an ICMP error quotes. `src/response.rs` builds the headers.
 
 use skep_ebpf_common::{DropReason, MeshHeader};
 use skep_ebpf_programs::checksum::{fold, sum};
@@ -18,7 +16,7 @@ use crate::skb::Skb;
 use crate::verdict::{Code, REDIRECTED, TOO_BIG, drop, is_refusal, replied, unreplied};
 use crate::{mesh, tunnel};
 
-/// What an ICMP error quotes: the IP header and 8 bytes of transport.
+/// The number of bytes that an ICMP error quotes: the IP header and 8 bytes of the transport header.
 const QUOTED: usize = 28;
 const QUOTED_V6: usize = 48;
 

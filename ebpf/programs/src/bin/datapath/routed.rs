@@ -1,4 +1,4 @@
-//! Carries IPv4 packets from and to the networks that a container routes for (`skep.network.sources`).
+//! Forwards IPv4 packets from and to the networks for which a container is the router (`skep.network.sources`).
 //!
 //! As on Ethernet, the MAC addresses name the sending endpoint and the next hop. A router therefore gets
 //! packets only from containers that have a route through it, and cannot attract traffic by its label alone.
@@ -23,22 +23,21 @@ global! {
 }
 
 global! {
-    /// Delivers such a packet from the node `peer`. Returns `otherwise` for any other packet.
+    /// Delivers a packet of a routed network from the node `peer`. Returns `otherwise` for any other packet.
     pub fn from_peer(skb, scratch, peer, otherwise) = receive
 }
 
-/// The MAC address with which ARP answers for `address_be`. Only routers need one of their own.
+/// The MAC address in ARP replies for `address_be`. Only routers need a distinct MAC address.
 #[inline(always)]
 pub fn arp_mac(network: u32, address_be: u32) -> [u8; 6] {
-    // SAFETY, here and below: plain numbers that user space replaces as a whole.
+    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
     match unsafe { ROUTERS.get(endpoint_key(network, address_be)) } {
         Some(_) => address_be.mac(0),
         None => GATEWAY_MAC,
     }
 }
 
-/// The address that an ARP sender must own. A router may ask from its address in a routed network, such as
-/// that of its tunnel.
+/// The address that an ARP sender must own. A router may send requests from its address in a routed network, such as its tunnel address.
 #[inline(always)]
 pub fn arp_sender(network: u32, mac: [u8; 6], sender_be: u32) -> u32 {
     if owns(network, tail(mac), sender_be) {
@@ -48,7 +47,7 @@ pub fn arp_sender(network: u32, mac: [u8; 6], sender_be: u32) -> u32 {
     }
 }
 
-/// Whether the sender chose another next hop than the network's gateway.
+/// Whether the sender chose a next hop other than the network's gateway.
 #[inline(always)]
 pub fn has_next_hop(skb: &Skb) -> bool {
     parse::ethernet(skb).is_some_and(|ethernet| tail(ethernet.destination) != tail(GATEWAY_MAC))
@@ -108,8 +107,7 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
     to_local(skb, hop_be.mac(0), hop.ifindex)
 }
 
-/// Returns the endpoint `hop_be`, if the packet's source belongs to the sender and its destination to that
-/// endpoint.
+/// Returns the endpoint `hop_be`, if the sender owns the packet's source address and that endpoint owns the destination address.
 #[inline(always)]
 fn next_hop<A: Family>(
     scratch: &Scratch<A>,
@@ -139,8 +137,7 @@ fn owns<A: Family>(network: u32, endpoint_be: A, address_be: A) -> bool {
             .is_some_and(|router| router.contains(v4_be))
 }
 
-/// The endpoint that a MAC address names. The gateway's MAC address names none, so the packet's own address
-/// counts.
+/// The address of the endpoint with this MAC address. The gateway's MAC address identifies no endpoint, so the packet's address `address_be` is returned for it.
 #[inline(always)]
 fn endpoint_of<A: Family>(mac: [u8; 6], address_be: A) -> A {
     if tail(mac) == tail(GATEWAY_MAC) {

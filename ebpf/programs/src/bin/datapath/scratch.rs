@@ -17,7 +17,7 @@ pub const RETURN_MESH: u32 = 3;
 /// No client port is available.
 pub const NO_PORT: u32 = u32::MAX;
 
-/// The most that an ICMP error quotes, in bytes: an IPv6 header, a fragment header and 8 bytes of transport.
+/// The max number of bytes that an ICMP error quotes: an IPv6 header, a fragment header and 8 bytes of the transport header.
 pub const QUOTED_FRAGMENT: usize = 56;
 
 #[repr(C)]
@@ -68,10 +68,9 @@ pub struct Scratch<A> {
     /// Lower half of the flow's hash.
     pub hash: u32,
     pub mesh: State,
-    /// Persists between packets.
+    /// The rate limit of flow searches. It persists between packets.
     pub budget: Budget,
-    /// The client port (network order) under which one task has the flow or could begin it; [`NO_PORT`]:
-    /// none.
+    /// The client port (network order) under which a task has the flow or could open it, or [`NO_PORT`].
     pub port: u32,
     /// The index of the selected task, and the value of `port` for that task.
     pub task: u32,

@@ -16,8 +16,7 @@ use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::verdict::{Code, REDIRECTED, TO_TUNNEL, drop};
 
-/// An outer address has 32 bits. This number plus a node's index stands for its IPv6 address. No node has a
-/// multicast address.
+/// Outer addresses are passed as 32 bits, so a node's IPv6 address is encoded as this value plus the node's index. The value is in the multicast range, which no node uses.
 pub const IPV6_NODE: u32 = 0xe000_0000;
 
 #[inline(always)]
@@ -46,7 +45,7 @@ pub fn into_peer(skb: &mut Skb, ifindex: u32) -> Code {
     skb.set_for_this_host();
     skb.set_cb(1, REDIRECT_PEER);
     skb.set_cb(2, ifindex);
-    // SAFETY: helper; with flags 0 it cannot fail, and a vanished device only costs the packet.
+    // SAFETY: the helper cannot fail with flags 0. If the device is gone, the kernel drops the packet.
     unsafe { bpf_redirect_peer(ifindex, 0) };
     REDIRECTED
 }
@@ -66,7 +65,7 @@ pub fn out_of(skb: &mut Skb, ifindex: u32) -> Code {
 pub fn to_neighbour(skb: &mut Skb, ifindex: u32) -> Code {
     skb.set_cb(1, REDIRECT_NEIGH);
     skb.set_cb(2, ifindex);
-    // SAFETY: as above; no parameters: the kernel looks up the next hop.
+    // SAFETY: as above. With null parameters, the kernel looks up the next hop.
     unsafe { bpf_redirect_neigh(ifindex, core::ptr::null_mut(), 0, 0) };
     REDIRECTED
 }
@@ -75,7 +74,7 @@ pub fn to_neighbour(skb: &mut Skb, ifindex: u32) -> Code {
 /// unknown. Lowers `scratch.mtu` to the path MTU.
 #[inline(always)]
 pub fn remote_of<A: Family>(scratch: &mut Scratch<A>, node: u32) -> u32 {
-    // SAFETY, here and below: plain numbers, written by user space as a whole.
+    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
     let Some(peer) = (unsafe { NODES.get(node) }) else {
         return 0;
     };
@@ -178,7 +177,7 @@ pub fn route<A: Family>(skb: &mut Skb, source_be: A, destination_be: A) -> u32 {
 #[inline(always)]
 pub fn leads_to_container<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> bool {
     let ifindex = route(skb, headers.source_be, headers.destination_be);
-    // SAFETY: only its presence matters.
+    // SAFETY: the value is not read.
     ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some()
 }
 

@@ -72,7 +72,7 @@ impl Skb {
         self.store(L3 - 2, &self.ethertype().to_be_bytes())
     }
 
-    /// Payload bytes per segment of a packet that is segmented later; 0 otherwise.
+    /// The payload bytes per segment of a GSO packet, or 0 for other packets.
     #[inline(always)]
     pub fn segment_size(&self) -> u32 {
         unsafe { (*self.0).gso_size }

@@ -34,7 +34,7 @@ const PROCEED: i32 = 1;
 const REFUSE: i32 = 0;
 const EADDRINUSE: i32 = 98;
 
-/// Sizes of `struct bpf_sock_tuple` by family; the helpers tell the families apart by them.
+/// The sizes of `struct bpf_sock_tuple`. The helpers infer the address family from the size.
 const TUPLE_V4: u32 = 12;
 const TUPLE_V6: u32 = 36;
 
@@ -46,9 +46,7 @@ enum Family {
 
 struct Socket<'a>(&'a SockAddrContext);
 
-// SAFETY, for all blocks below: the context pointer is the program's own, and the verifier checks every
-// access. Each is volatile, so that none is merged with a neighbour or reached by a computed pointer: the
-// verifier refuses both.
+// SAFETY, for all blocks below: the context pointer is the program's own, and the verifier checks every access. The accesses are volatile, so that the compiler neither merges them nor uses a computed pointer. The verifier rejects both.
 impl Socket<'_> {
     #[inline(always)]
     fn is_of_this_node(&self) -> bool {

@@ -21,7 +21,7 @@ use crate::skb::Skb;
 use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
 use crate::{allowed, arp, echo, flows, mesh, neighbour, passed, reply};
 
-/// Where the payload of a datagram begins, behind an IP header without options.
+/// The offset of the UDP payload in an IP packet without options.
 const FOREIGN_PAYLOAD: usize = 20 + 8;
 
 /// Packets that are not for a published port usually pass to the stack.
@@ -48,7 +48,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         }
     }
     let form = scratch.headers.form;
-    // SAFETY: plain numbers that user space replaces as a whole.
+    // SAFETY: the value is plain integers, and user space replaces entries atomically.
     let Some(own) = (unsafe { OWN_ADDRESSES.get(scratch.headers.destination_be.address()) }) else {
         if leads_to_container(skb, &scratch.headers) {
             return drop(DropReason::OtherNetwork);
@@ -137,13 +137,11 @@ fn capture_foreign(skb: &Skb) -> Code {
 /// Whether the address belongs only to this node. An incoming packet with that source is spoofed.
 #[inline(always)]
 fn is_own<A: Family>(address_be: A) -> bool {
-    // SAFETY: plain numbers that user space replaces as a whole.
+    // SAFETY: the value is plain integers, and user space replaces entries atomically.
     unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some_and(|own| own.flags & OWN_INGRESS == 0)
 }
 
-/// Handles a packet to an unpublished port of a floating IP. Every node answers pings, and the holder
-/// passes other packets to its stack. Another node may receive them during a failover. It refuses them,
-/// because its stack would forward them.
+/// Handles a packet to an unpublished port of a floating IP. Every node responds to pings. The active node passes other packets to its stack. Other nodes may receive such packets during a failover. They refuse them, because their stack would forward them.
 #[inline(never)]
 fn not_published<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let headers = &scratch.headers;

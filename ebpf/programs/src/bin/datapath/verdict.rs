@@ -12,7 +12,7 @@ pub type Code = u32;
 
 /// Pass the packet to the interface's other programs and to the node's stack.
 pub const PASS: Code = 0;
-/// A redirect helper was called last.
+/// The packet was redirected: the last helper call was a redirect.
 pub const REDIRECTED: Code = 1;
 /// No verdict yet: processing continues.
 pub const UNDECIDED: Code = 2;
@@ -23,7 +23,7 @@ const DROP: Code = 0x100;
 const REPLIED: Code = 0x200;
 const REFUSE: Code = 0x400;
 
-/// `cb[3]` of a dropped packet: its buffer was reused for a reply.
+/// The value of `cb[3]` if a dropped packet's buffer was reused for a reply.
 pub const REPLY_SENT: u32 = 1;
 
 /// Bits of a code that hold the reason.

@@ -18,7 +18,7 @@ use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, drop, refuse};
 use crate::{flows, reply};
 
-/// How many backends are tried before the client is refused. Retries are needed only while nodes are marked.
+/// How many backends are tried before the client is refused. Retries are needed only while nodes are dead or silent.
 const MAX_ATTEMPTS: u32 = 8;
 
 /// Handles a container's packet to a VIP of its network. `backends` is the VIP's number of backends.
@@ -45,7 +45,7 @@ pub fn forward<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32
     );
     let opens = scratch.headers.opens();
     match flows::find(scratch, FLOW_VIP) {
-        // A flow whose task `reverse` has cleared counts as unknown.
+        // Treat the flow as unknown if `reverse` has cleared its task.
         Some(found)
             if !found.value.task.is_none()
                 && !(opens && (is_closed(found.value) || !is_serving(scratch, A::of(&found.value.task)))) =>
@@ -76,7 +76,7 @@ pub fn forward<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32
     deliver_translated(skb, scratch)
 }
 
-/// The task becomes the destination; a task that calls its own VIP is given the VIP as source.
+/// Sets the task as the destination. If a task calls itself through its VIP, the VIP becomes the source.
 #[inline(always)]
 fn set_forward<A: Family>(scratch: &mut Scratch<A>, task_be: A) {
     let from = scratch.headers.tuple;
@@ -154,12 +154,11 @@ pub fn reverse<A: Family>(scratch: &mut Scratch<A>) -> bool {
 
 #[inline(always)]
 fn endpoint<A: Family>(scratch: &Scratch<A>, address_be: A) -> Option<&'static EndpointValue> {
-    // SAFETY: plain numbers that user space replaces as a whole.
+    // SAFETY: the value is plain integers, and user space replaces entries atomically.
     unsafe { ENDPOINTS.get(endpoint_key(scratch.network, address_be)) }
 }
 
-/// Whether the task accepts new flows. A silent node still counts for UDP, because the datagram may belong to
-/// an existing flow.
+/// Whether the task accepts new flows. For UDP, a task on a silent node does too, because the datagram may belong to an existing flow.
 #[inline(always)]
 fn is_serving<A: Family>(scratch: &Scratch<A>, task_be: A) -> bool {
     let Some(endpoint) = endpoint(scratch, task_be) else {
@@ -236,7 +235,7 @@ fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Cod
     if ifindex == 0 && remote == 0 {
         return refuse(DropReason::DeadNode);
     }
-    // Before the rewrite: the error must quote what the sender sent.
+    // Check the size before the rewrite, because the ICMP error must quote the original packet.
     if ifindex == 0 && is_too_big(skb, &scratch.headers, scratch.mtu) {
         scratch.icmp_source_be = scratch.gateway_be;
         return TOO_BIG;

@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The max number of observers per node. In a swarm of up to 16 nodes, all nodes probe each other.
 pub const MAX_OBSERVERS: usize = 15;
 
-/// The observers of every node. All nodes that know the same indexes come to the same result, and one node
-/// that joins or leaves changes few (rendezvous hashing).
+/// Assigns observers to every node by rendezvous hashing. All nodes with the same node list get the same result. When a node joins or leaves, few assignments change.
 pub fn observers(nodes: &BTreeSet<u32>) -> BTreeMap<u32, BTreeSet<u32>> {
     nodes.iter().map(|node| (*node, of(*node, nodes))).collect()
 }

@@ -234,7 +234,7 @@ impl Address {
         }
     }
 
-    /// Another node says that it holds the address.
+    /// Handles another node's announcement that it holds the address.
     fn on_holder(&mut self, from: u32, tenure: &Tenure, now: Duration) {
         if self.owner.until().is_some() {
             let is_transferee = self.has_handed_to(from);

@@ -49,9 +49,7 @@ impl Observer {
         self.appointed = now;
     }
 
-    /// Grants or denies a claim. `is_owner` means that the claimant is eligible. `is_one_of_two` means that
-    /// there are only two observers. A holder then need not wait after this node's restart, because any lost
-    /// grant belonged to one of the two.
+    /// Grants or denies a claim. `is_owner` means that the claimant may hold the address. `is_one_of_two` means that there are only two observers. In that case, the holder need not wait after this node's restart, because any forgotten grant belonged to one of the two nodes.
     pub fn decide(
         &mut self,
         from: u32,

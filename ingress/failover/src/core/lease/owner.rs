@@ -26,11 +26,10 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
 const MIN_REMAINING_LEASE: Duration = Duration::from_millis(250);
 /// How long an owner gets no transfer after it has refused or released the address.
 const TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
-/// A candidate defers to higher-ranked ones for this part of each period. It competes for the rest, because
-/// they may be unable to reach a majority.
+/// A candidate defers to higher-ranked candidates for this long in each `DEFER_PERIOD`. It competes for the rest of the period, because they may be unable to reach a majority.
 const DEFER_TIME: Duration = Duration::from_millis(200);
 const DEFER_PERIOD: Duration = Duration::from_millis(800);
-/// Covers all claims that can be sent during one lease.
+/// The max number of claims to remember. It covers all claims that can be sent during one lease.
 const MAX_PENDING_CLAIMS: usize = 20;
 
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use crate::core::watched::Lease;
 pub const MAX_NODES: usize = 256;
 pub const MAX_HASHES: usize = 120;
 
-/// One item of a message.
+/// One typed record in a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     /// All nodes that the sender probes and suspects.
@@ -56,7 +56,7 @@ pub struct Claim {
     pub observers: u64,
     /// Rises with each of the sender's claims.
     pub number: u64,
-    /// The sender has an unexpired grant of the receiver.
+    /// The sender has an unexpired grant from the receiver.
     pub renews: bool,
     /// Set if the sender already holds the address.
     pub tenure: Option<Tenure>,
@@ -70,7 +70,7 @@ pub struct ClaimResponse {
     /// The epoch of the observer's configuration.
     pub epoch: u64,
     pub verdict: Verdict,
-    /// The highest term the observer knows of, and who holds it.
+    /// The highest term that the observer knows, and the holder in that term.
     pub term: u64,
     pub holder: Option<u32>,
 }
@@ -78,8 +78,7 @@ pub struct ClaimResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Granted,
-    /// The grant belongs to `to` for the time `left`. `None` means that the observer cannot grant the claim
-    /// yet.
+    /// The grant belongs to the node `to` for the remaining time `left`. If `to` is `None`, the observer cannot grant the claim yet.
     Denied {
         to: Option<u32>,
         left: Duration,
@@ -115,7 +114,7 @@ impl Writer {
 
     fn nodes(&mut self, nodes: &[u32]) {
         let nodes = &nodes[..nodes.len().min(MAX_NODES)];
-        // At most MAX_NODES, so it fits.
+        // The length is at most `MAX_NODES`, so it fits in 16 bits.
         self.u16(nodes.len() as u16);
         nodes.iter().for_each(|node| self.u32(*node));
     }
@@ -214,7 +213,7 @@ impl Part {
         }
     }
 
-    /// Kind, length and body.
+    /// Encodes the part as kind, length and body.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut body = Writer::default();
         self.write(&mut body);

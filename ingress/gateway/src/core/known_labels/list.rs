@@ -17,7 +17,7 @@ pub struct Label {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
     Yes,
-    /// The label does less than in Traefik, or nothing, which does no harm.
+    /// The label does less than in Traefik, or nothing. The difference is harmless.
     Partly,
     /// A router, service or middleware with this label is closed or not served, because it would not do what
     /// its owner wants.

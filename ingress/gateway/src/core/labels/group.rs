@@ -1,5 +1,4 @@
-//! Groups labels by subject, using the list of known labels ([`supported`]). Reports unknown, unsupported and
-//! duplicate labels.
+//! Groups labels by router, service and middleware, using the list of known labels ([`known_labels`]). Reports unknown, unsupported and duplicate labels.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,7 +67,7 @@ pub fn group_labels(labels: &Labels) -> GroupedLabels {
         let named = groups[group].entry(found.name.to_string()).or_default();
         if named.name.is_empty() {
             let end = key.len() - found.field.len() - 1;
-            // The prefix has the same length in `label`, unless lower case changed the length.
+            // The prefix has the same length in `label`, unless lowercasing changed the length.
             named.label = label.get(..end).unwrap_or(&key[..end]).to_string();
             named.name = named.label.rsplit('.').next().unwrap_or_default().to_string();
         }

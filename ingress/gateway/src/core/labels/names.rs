@@ -1,7 +1,6 @@
 //! Normalizes the names of services, routers and middlewares for comparison.
 
-/// The name that a service has in routes: each run of characters other than letters and digits becomes `-`,
-/// as in Traefik's `provider.Normalize`: `shop_web` is `shop-web`.
+/// Returns a service's name as used in routes. As in Traefik's `provider.Normalize`, each run of non-alphanumeric characters becomes `-`, so `shop_web` becomes `shop-web`.
 pub fn normalize(service: &str) -> String {
     let words = service
         .split(|character: char| !character.is_alphanumeric())

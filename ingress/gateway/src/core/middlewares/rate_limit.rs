@@ -29,7 +29,7 @@ struct RateLimit {
     /// The allowed requests per second.
     rate: f64,
     burst: f64,
-    /// How many seconds too early a request may be.
+    /// How many seconds early a request may arrive and still pass.
     tolerance: f64,
     source: Source,
     keys: RandomState,
@@ -94,8 +94,7 @@ impl RateLimit {
         }
         if buckets.len() >= MAX_SOURCES / SHARDS {
             buckets.retain(|_, bucket| self.tokens_at(bucket, now) < self.burst);
-            // An attacker may be using very many addresses. Free enough room now, so that not every request
-            // has to scan the map.
+            // An attacker may be using many addresses. Evict in bulk, so that not every request has to scan the map.
             if buckets.len() > MAX_SOURCES / SHARDS / 2 {
                 // Evict the fuller half of the buckets, whose sources have been idle longest or sent least.
                 // The others stay limited.

@@ -60,8 +60,7 @@ pub enum Kind {
 }
 
 impl Registry {
-    /// Builds the registry. Unchanged middlewares are reused from `former`, with their counters and caches.
-    /// `target` resolves a target's name, as used by a given service, to its key.
+    /// Builds the registry. Unchanged middlewares are reused from the previous registry, with their counters and caches. `target` resolves a target's name, as used by a given service, to its key.
     pub fn new(
         definitions: &[Definition<'_>],
         settings: &Settings,

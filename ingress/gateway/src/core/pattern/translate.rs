@@ -126,7 +126,7 @@ impl<'a> Translator<'a> {
         })
     }
 
-    /// In Go, a name may be used twice and may begin with a digit. Such a group keeps only its number.
+    /// Translates a named group. In Go, a name may be used twice and may begin with a digit. Such a group becomes an unnamed group.
     fn named_group(&mut self) -> String {
         let name = self.take_while(usize::MAX, |byte| byte == b'_' || byte.is_ascii_alphanumeric());
         let is_usable = !name.starts_with(|first: char| first.is_ascii_digit()) && self.names.insert(name);
@@ -181,7 +181,7 @@ impl<'a> Translator<'a> {
             .is_some()
     }
 
-    /// Takes at most `max` bytes. `is_wanted` must not stop inside a character.
+    /// Consumes at most `max` bytes that satisfy the predicate. It must not stop inside a character.
     fn take_while(&mut self, max: usize, is_wanted: impl Fn(u8) -> bool) -> &'a str {
         let length = self
             .rest

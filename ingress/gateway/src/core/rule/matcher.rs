@@ -60,7 +60,7 @@ pub enum Matcher {
     HostRegexp(Regex),
     Path(RulePath),
     PathPrefix(RulePath),
-    /// The second expression ignores case.
+    /// Holds the expression and its case-insensitive variant.
     PathRegexp(Regex, Regex),
     Method(Method),
     Header(HeaderName, String),

@@ -60,8 +60,7 @@ impl Catalog {
         }
     }
 
-    /// Parses a service's labels. Reuses the result from `former` if they are unchanged, because a new feed
-    /// arrives with every change of any task.
+    /// Parses a service's labels. Reuses the previous catalog's result if they are unchanged, because a new feed arrives with every change of any task.
     pub fn parse_labels(&mut self, service: &ExposedService, former: Option<&Catalog>) -> Arc<ParsedLabels> {
         let hash = self
             .keys
@@ -174,8 +173,7 @@ impl Catalog {
         registry
     }
 
-    /// A router with TLS takes only HTTPS. A router without TLS or entry points takes only HTTP, because in
-    /// Traefik it does not compete with routers that have TLS.
+    /// The ports that a router listens on. A router with TLS accepts only HTTPS. A router without TLS or entry points accepts only HTTP, because in Traefik it does not compete with routers that have TLS.
     pub fn ports(&self, spec: &RouterSpec) -> Ports {
         let mut ports = self.settings.ports(&spec.entry_points);
         if spec.tls.is_some() && (ports.http || ports.https) {
