@@ -71,10 +71,10 @@ fn crates(package_args: &[&str]) -> Result<BTreeSet<String>> {
     // Workspace crates have their path after the version.
     let others = tree.lines().filter(|line| !line.contains(" (/"));
     let parse_line = |line: &str| {
-        let mut words = line.trim_end_matches(" (*)").splitn(3, ' ');
-        let name = words.next()?;
-        let version = words.next()?;
-        let licence = words.next()?;
+        let mut fields = line.trim_end_matches(" (*)").splitn(3, ' ');
+        let name = fields.next()?;
+        let version = fields.next()?;
+        let licence = fields.next()?;
         let licence = licence.replace(" / ", "/").replace('/', " OR ");
         Some(format!("{name}\t{}\t{licence}", version.trim_start_matches('v')))
     };

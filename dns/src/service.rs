@@ -89,8 +89,8 @@ impl Service {
             }
             Action::Forward(request) => request,
         };
-        let known = table.clients.get(&client.to_canonical());
-        let resolver = known.and_then(|known| known.resolver.clone());
+        let entry = table.clients.get(&client.to_canonical());
+        let resolver = entry.and_then(|entry| entry.resolver.clone());
         if resolver.is_none()
             && let Some(cached) = self.upstream.cached(&request)
         {

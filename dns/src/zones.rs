@@ -49,13 +49,13 @@ impl Zones {
         for (dot, _) in name.match_indices('.') {
             names.entry(name[dot + 1..].to_string()).or_default();
         }
-        let known = names.entry(name).or_default();
-        known.addresses.extend(entry.addresses);
-        known.addresses.sort_unstable();
-        known.addresses.dedup();
-        known.ports.extend(entry.ports);
-        known.ports.sort_unstable();
-        known.ports.dedup();
+        let existing = names.entry(name).or_default();
+        existing.addresses.extend(entry.addresses);
+        existing.addresses.sort_unstable();
+        existing.addresses.dedup();
+        existing.ports.extend(entry.ports);
+        existing.ports.sort_unstable();
+        existing.ports.dedup();
     }
 
     /// Looks up the records of a name. `name` must be in lower case, and relative to the zone.

@@ -44,10 +44,10 @@ pub async fn run(
     clock: Clock,
 ) {
     loop {
-        let own = manager.borrow_and_update().clone();
+        let current = manager.borrow_and_update().clone();
         let work = async {
-            match own {
-                Some(own) => watch_settings(own.state(), &api, &status, &clock).await,
+            match current {
+                Some(current) => watch_settings(current.state(), &api, &status, &clock).await,
                 None => std::future::pending().await,
             }
         };
@@ -156,7 +156,7 @@ pub async fn host_name(state: &ClusterState, now: i64) -> Option<String> {
 pub fn create_link(
     state: &ClusterState,
     dashboard: &DashboardStatus,
-    (own, name): (&str, Option<&str>),
+    (node_address, name): (&str, Option<&str>),
     (time, can_change): (&str, bool),
     now: i64,
 ) -> Result<UiLink, ApiError> {
@@ -189,7 +189,7 @@ pub fn create_link(
     let fingerprint = fingerprint(&settings.pem).map_err(|error| refused(500, chain(&error)))?;
     let host = match name {
         Some(name) => format!("{name}:{}", settings.listen.port()),
-        None => authority(settings.listen, own),
+        None => authority(settings.listen, node_address),
     };
     Ok(UiLink {
         link: format!("https://{host}/#{token}"),
@@ -197,18 +197,18 @@ pub fn create_link(
         fingerprint: name.is_none().then_some(fingerprint),
         listen: settings.listen.to_string(),
         is_local: settings.listen.ip().is_loopback(),
-        node: own.to_string(),
+        node: node_address.to_string(),
     })
 }
 
 /// Returns the `host:port` at which browsers reach the dashboard on this node.
-fn authority(listen: SocketAddr, own: &str) -> String {
+fn authority(listen: SocketAddr, node_address: &str) -> String {
     let port = listen.port();
     match listen.ip() {
         IpAddr::V4(Ipv4Addr::LOCALHOST) => format!("localhost:{port}"),
-        ip if ip.is_unspecified() => match own.parse() {
-            Ok(own) => SocketAddr::new(own, port).to_string(),
-            Err(_) => format!("{own}:{port}"),
+        ip if ip.is_unspecified() => match node_address.parse() {
+            Ok(node_address) => SocketAddr::new(node_address, port).to_string(),
+            Err(_) => format!("{node_address}:{port}"),
         },
         _ => listen.to_string(),
     }

@@ -113,7 +113,7 @@ async fn serve_connection(
         async move { Ok::<_, Infallible>(handle_request(&server, &permit, request).await) }
     });
     let stream = TokioIo::new(stream);
-    let ended = if is_http2 {
+    let result = if is_http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
@@ -131,7 +131,7 @@ async fn serve_connection(
         let connection = builder.serve_connection(stream, service);
         run(connection, &permit, http1::Connection::graceful_shutdown).await
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(error = %chain(&error), "a connection to the dashboard ended");
     }
 }

@@ -230,7 +230,7 @@ impl Engine {
     }
 
     /// Names of the running containers that belong to no task.
-    pub async fn running_plain_containers(&self) -> Result<Vec<String>, EngineError> {
+    pub async fn running_standalone_containers(&self) -> Result<Vec<String>, EngineError> {
         let list = self.list(false, None).await?;
         let is_task = |container: &ContainerSummary| {
             let labels = container.labels.as_ref();
@@ -497,16 +497,16 @@ fn ignore_not_found(result: Result<(), EngineError>) -> Result<(), EngineError> 
 async fn with_timeout<T>(
     operation: &'static str,
     object: &str,
-    deadline: Duration,
+    timeout: Duration,
     call: impl Future<Output = Result<T, BollardError>>,
 ) -> Result<T, EngineError> {
-    match tokio::time::timeout(deadline, call).await {
+    match tokio::time::timeout(timeout, call).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(source)) => Err(engine_error(operation, object, source)),
         Err(_) => Err(EngineError::Timeout {
             operation,
             object: object.to_string(),
-            seconds: deadline.as_secs(),
+            seconds: timeout.as_secs(),
         }),
     }
 }
@@ -547,8 +547,8 @@ fn plugins(info: PluginsInfo) -> Vec<String> {
         let names = names.unwrap_or_default().into_iter();
         names.map(move |name| format!("{kind}/{name}"))
     });
-    let own = format!("Network/{DRIVER}");
-    let reported = reported.filter(|name| *name != own);
+    let skep_driver = format!("Network/{DRIVER}");
+    let reported = reported.filter(|name| *name != skep_driver);
     let all: BTreeSet<String> = reported.chain(["Network/overlay".to_string()]).collect();
     all.into_iter().collect()
 }

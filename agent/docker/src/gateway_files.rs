@@ -57,15 +57,15 @@ impl GatewayFiles {
             made.and_then(|()| fs::set_permissions(dir, Permissions::from_mode(mode)))
                 .on_file("make", dir)?;
         }
-        let own = std::env::current_exe().on_file("find", "/proc/self/exe")?;
+        let current_exe = std::env::current_exe().on_file("find", "/proc/self/exe")?;
         let installed = self.program_dir.join(PROGRAM_NAME);
         let new = self.program_dir.join("skep.new");
-        if is_same(&own, &installed) {
+        if is_same_binary(&current_exe, &installed) {
             return Ok(());
         }
         default_if_not_found(fs::remove_file(&new)).on_file("remove", &new)?;
-        fs::hard_link(&own, &new)
-            .or_else(|_| fs::copy(&own, &new).map(drop))
+        fs::hard_link(&current_exe, &new)
+            .or_else(|_| fs::copy(&current_exe, &new).map(drop))
             .on_file("copy the program to", &new)?;
         fs::rename(&new, &installed).on_file("put in place", &installed)
     }
@@ -87,11 +87,13 @@ impl GatewayFiles {
 }
 
 /// Compares inodes, or size and mtime if the binary is a copy.
-fn is_same(own: &Path, installed: &Path) -> bool {
+fn is_same_binary(current_exe: &Path, installed: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
-    let (Ok(own), Ok(installed)) = (fs::metadata(own), fs::metadata(installed)) else {
+    let (Ok(current_exe), Ok(installed)) = (fs::metadata(current_exe), fs::metadata(installed)) else {
         return false;
     };
-    (own.dev(), own.ino()) == (installed.dev(), installed.ino())
-        || (own.dev() != installed.dev() && own.len() == installed.len() && own.mtime() <= installed.mtime())
+    (current_exe.dev(), current_exe.ino()) == (installed.dev(), installed.ino())
+        || (current_exe.dev() != installed.dev()
+            && current_exe.len() == installed.len()
+            && current_exe.mtime() <= installed.mtime())
 }

@@ -130,9 +130,9 @@ async fn firewall_facts(
 ) -> anyhow::Result<firewall::Facts> {
     let saved = skep_host::io::firewall::iptables_save().await;
     let ruleset = skep_host::io::firewall::ruleset().await;
-    let unread = [saved.as_ref().err(), ruleset.as_ref().err()];
+    let errors = [saved.as_ref().err(), ruleset.as_ref().err()];
     Ok(firewall::Facts {
-        read_errors: unread
+        read_errors: errors
             .into_iter()
             .flatten()
             .map(|error| format!("{error:#}"))
@@ -160,7 +160,7 @@ async fn uplink(agent_report: &AgentReport) -> anyhow::Result<String> {
     let address = match &agent_report.member {
         Some(member) => member.address,
         // A documentation address (TEST-NET-1), only for the route lookup. Nothing is sent.
-        None => match system::address_towards((Ipv4Addr::new(192, 0, 2, 1), 9).into()) {
+        None => match system::source_address_for((Ipv4Addr::new(192, 0, 2, 1), 9).into()) {
             Ok(address) => address,
             Err(_) => return Ok(String::new()),
         },

@@ -175,27 +175,27 @@ async fn ensure_no_foreign_migration() -> anyhow::Result<()> {
 }
 
 async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions) -> anyhow::Result<()> {
-    let is_own = swarm_dir.is_none();
+    let is_local = swarm_dir.is_none();
     let swarm_dir = match swarm_dir {
         Some(swarm_dir) => swarm_dir,
         None => docker_swarm_dir().await,
     };
     let mut reader = SwarmReader::new(source).await?;
-    if is_own {
+    if is_local {
         reader.detect_leader(&swarm_dir).await;
     }
-    if is_own && multi_host::is_multi_host(&swarm_dir, &mut reader)? {
+    if is_local && multi_host::is_multi_host(&swarm_dir, &mut reader)? {
         return multi_host::plan(swarm_dir, reader, ssh).await;
     }
     let old = reader.read(&swarm_dir)?;
-    let name = if is_own {
+    let name = if is_local {
         old.read_from.clone()
     } else {
         hostname()?
     };
     let translated = reader.translate(&old, node_named(&old, &name))?;
     say!("{}\n", reader.plan(&old, &translated));
-    if is_own && old.nodes.len() == 1 {
+    if is_local && old.nodes.len() == 1 {
         match downtime::estimate_in_place(&translated.backup.state).await {
             Ok(pause) => {
                 inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
@@ -204,7 +204,7 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
             Err(error) => say!("The pause cannot be estimated: {error:#}\n"),
         }
     }
-    let next = match is_own {
+    let next = match is_local {
         false => "`skep migrate rescue` makes a Skep swarm from these files.",
         true => {
             "`skep migrate run` moves this host. Its services pause while their containers stop and start."

@@ -62,7 +62,7 @@ async fn run_as_leader(host_context: &HostContext, node_id: &str, manager: Arc<M
             return;
         };
         if let Some(stored) = on {
-            let watch = Alerter {
+            let alerter = Alerter {
                 host_context,
                 node_id,
                 manager: &manager,
@@ -72,7 +72,7 @@ async fn run_as_leader(host_context: &HostContext, node_id: &str, manager: Arc<M
                 disks: BTreeMap::new(),
                 disks_polled_at: None,
             };
-            watch.run().await;
+            alerter.run().await;
         }
     }
 }
@@ -107,7 +107,7 @@ impl Alerter<'_> {
     }
 
     async fn evaluate(&mut self, state: &Arc<ClusterState>, stored: &StoredAlerts) {
-        let after = stored.webhook.after;
+        let delay = stored.webhook.after;
         let now = self.host_context.clock.now_s();
         let disk_poll_interval =
             (alert_delay(stored) / DISK_POLL_INTERVAL_DIVISOR).min(MAX_DISK_POLL_INTERVAL);
@@ -120,8 +120,8 @@ impl Alerter<'_> {
         }
         let mut facts = health::gather_facts(self.manager, state, &mut self.cache, now);
         facts.disks.clone_from(&self.disks);
-        self.tracker.observe(alertable_issues(state, &facts), now, after);
-        if let Some(due) = self.tracker.due(now, after) {
+        self.tracker.observe(alertable_issues(state, &facts), now, delay);
+        if let Some(due) = self.tracker.due(now, delay) {
             let swarm = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
             match io::post(&stored.webhook, &message(&due, swarm)).await {
                 Ok(_) => self.tracker.record_sent(due, now),
@@ -132,7 +132,7 @@ impl Alerter<'_> {
                 }
             }
         }
-        let persistent = self.tracker.persistent_state(now, after);
+        let persistent = self.tracker.persistent_state(now, delay);
         if persistent != stored.tracker
             && let Err(error) = store_alert_state(self.manager, stored, &persistent).await
         {
@@ -149,19 +149,19 @@ fn alert_delay(stored: &StoredAlerts) -> Duration {
 
 fn alertable_issues(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
     let found = find(state, facts).into_iter();
-    found.filter(|fault| !fault.is_minor).collect()
+    found.filter(|issue| !issue.is_minor).collect()
 }
 
 async fn query_disks(
     host_context: &HostContext,
-    own_id: &str,
+    local_id: &str,
     manager: &Manager,
     state: &ClusterState,
 ) -> BTreeMap<String, Disks> {
     let ready = state.ready_nodes();
     let queries: Vec<_> = ready
         .map(|node| async {
-            let disks = match node.id == own_id {
+            let disks = match node.id == local_id {
                 true => disks(host_context).await,
                 false => fetch_node_usage(manager, &node.id).await?.host.disks,
             };
@@ -169,19 +169,19 @@ async fn query_disks(
         })
         .collect();
     let found = stream::iter(queries).buffer_unordered(MAX_CONCURRENT_QUERIES);
-    found.filter_map(|one| async { one }).collect().await
+    found.filter_map(|result| async { result }).collect().await
 }
 
 async fn store_alert_state(
     manager: &Manager,
     stored: &StoredAlerts,
-    memory: &AlertTracker,
+    tracker: &AlertTracker,
 ) -> Result<(), ControlError> {
     let mut spec = stored.secret.spec.clone();
     // The secret's data is immutable, so it need not be written to the log again.
     spec.data = Bytes::new();
     spec.labels
-        .insert(SENT_LABEL.to_string(), json!(memory).to_string());
+        .insert(SENT_LABEL.to_string(), json!(tracker).to_string());
     let change = UpdatePayload {
         kind: PayloadKind::Secret.into(),
         id: stored.secret.id.clone(),

@@ -49,18 +49,18 @@ fn certificates(inventory: &Inventory) -> BTreeMap<String, Certificate> {
         .orders
         .iter()
         .filter(|order| !order.progress.error.is_empty());
-    let newest = inventory.newest().map(|(stored, read)| {
+    let newest = inventory.newest().map(|(stored, parsed)| {
         let order = failing
             .clone()
-            .find(|order| !order.names.is_disjoint(&read.names));
+            .find(|order| !order.names.is_disjoint(&parsed.names));
         let certificate = Certificate {
             name: stored.title.clone(),
-            not_before: read.not_before,
-            not_after: read.not_after,
+            not_before: parsed.not_before,
+            not_after: parsed.not_after,
             is_auto_renewed: stored.acme.is_some(),
             order_error: order.map(|order| order.progress.error.clone()),
         };
-        (title(&read.names), certificate)
+        (title(&parsed.names), certificate)
     });
     newest.collect()
 }
@@ -72,9 +72,9 @@ pub fn all(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
 }
 
 /// Converts the health issues to findings for the local node. Omits issues about that node and its disks, because the node itself has newer details.
-pub fn to_findings(mut faults: Vec<HealthIssue>, own_id: &str) -> Vec<Finding> {
-    faults.retain(|fault| !fault.matches("node", own_id) && !fault.matches("disk-full", own_id));
-    let findings = faults.into_iter().map(|fault| fault.finding);
+pub fn to_findings(mut issues: Vec<HealthIssue>, local_id: &str) -> Vec<Finding> {
+    issues.retain(|issue| !issue.matches("node", local_id) && !issue.matches("disk-full", local_id));
+    let findings = issues.into_iter().map(|issue| issue.finding);
     let (mut down, others): (Vec<_>, Vec<_>) = findings.partition(|finding| finding.id == "node-down");
     if down.len() > MAX_LISTED_NODES + 1 {
         let text = format!(

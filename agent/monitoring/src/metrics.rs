@@ -35,7 +35,7 @@ use crate::context::{HostContext, NodeContext};
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 fn settings(desired: &DesiredState) -> Option<MetricsAssignment> {
-    desired.items.swarm.as_ref()?.metrics.clone()
+    desired.assignments.swarm.as_ref()?.metrics.clone()
 }
 
 /// Follows the swarm's setting until the future is dropped. Calls `set_error` with the reason why the
@@ -64,10 +64,10 @@ pub async fn run(
 
 async fn serve(
     source: &Arc<Collector>,
-    wanted: Option<MetricsAssignment>,
+    config: Option<MetricsAssignment>,
     set_error: impl Fn(Option<String>),
 ) -> Infallible {
-    let Some(settings) = wanted else {
+    let Some(settings) = config else {
         *source.counters.lock().await = Counters::default();
         set_error(None);
         return std::future::pending().await;
@@ -80,7 +80,7 @@ async fn serve(
             .parse()
             .or(source.context.address.parse()),
     ) {
-        (Ok(listen), Ok(own)) => listen_for(listen, own).to_string(),
+        (Ok(listen), Ok(local_ip)) => listen_for(listen, local_ip).to_string(),
         _ => settings.listen.clone(),
     };
     loop {
@@ -99,7 +99,7 @@ async fn serve(
 }
 
 /// Returns the status for `skep metrics`.
-pub fn shown(context: &NodeContext, error: Option<String>) -> MetricsStatus {
+pub fn status(context: &NodeContext, error: Option<String>) -> MetricsStatus {
     let settings = settings(&context.desired.borrow());
     MetricsStatus {
         config: settings.map(MetricsConfig::from).unwrap_or_default(),

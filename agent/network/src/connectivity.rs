@@ -75,7 +75,7 @@ pub struct Setup {
 struct Tester<'a> {
     setup: &'a mut Setup,
     socket: TestSocket,
-    began: Instant,
+    started_at: Instant,
     checker: ConnectivityChecker,
     dials: ManagerDials,
     dial_results: mpsc::Sender<(String, String)>,
@@ -97,7 +97,7 @@ async fn run_tests(setup: &mut Setup) -> Result<(), TestSocketError> {
     let (results_tx, mut results_rx) = mpsc::channel(DIAL_QUEUE_SIZE);
     let mut tester = Tester {
         socket,
-        began: Instant::now(),
+        started_at: Instant::now(),
         checker: ConnectivityChecker::new(setup.self_index, setup.is_new, rand::random::<u32>().into()),
         dials: ManagerDials::default(),
         dial_results: results_tx,
@@ -147,17 +147,20 @@ async fn sleep_until_or_forever(next: Option<Instant>) {
 
 impl Tester<'_> {
     fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
     /// Reads the current desired state, and updates the lists of nodes and managers to test.
     fn refresh_peers(&mut self) {
         let now = self.now();
-        let items = self.setup.desired.borrow_and_update().items.clone();
+        let assignments = self.setup.desired.borrow_and_update().assignments.clone();
         let tunnel_addresses = self.setup.tunnel.borrow_and_update().addresses.clone();
         let mtu = *self.setup.mtu.borrow_and_update();
-        self.checker.set_peers(&items, &tunnel_addresses, mtu, now);
-        let managers = items.swarm.as_ref().map_or(&[][..], |swarm| &swarm.managers);
+        self.checker.set_peers(&assignments, &tunnel_addresses, mtu, now);
+        let managers = assignments
+            .swarm
+            .as_ref()
+            .map_or(&[][..], |swarm| &swarm.managers);
         self.dials.set_managers(managers, now);
         // This forces a new report of the faults, because the host names in the messages may have changed.
         self.reported = None;
@@ -178,9 +181,9 @@ impl Tester<'_> {
     }
 
     fn handle_frame(&mut self, frame: &[u8]) {
-        let items = self.setup.desired.borrow().items.clone();
-        let own = self.setup.self_index;
-        if let Some(test) = probe_keys(&items).open(|key| TestFrame::decode(key, own, frame)) {
+        let assignments = self.setup.desired.borrow().assignments.clone();
+        let self_index = self.setup.self_index;
+        if let Some(test) = probe_keys(&assignments).open(|key| TestFrame::decode(key, self_index, frame)) {
             let responses = self.checker.handle_packet(&test, self.now());
             self.send(&responses);
         }
@@ -190,8 +193,8 @@ impl Tester<'_> {
         if packets.is_empty() {
             return;
         }
-        let keys = probe_keys(&self.setup.desired.borrow().items);
-        let Some(key) = keys.own() else { return };
+        let keys = probe_keys(&self.setup.desired.borrow().assignments);
+        let Some(key) = keys.signing_key() else { return };
         for Packet { to, test, size } in packets {
             // A packet that cannot be sent counts as lost.
             if let Err(error) = self.socket.send(test.path, *to, &test.encode(key, *size)) {
@@ -204,7 +207,7 @@ impl Tester<'_> {
         let now = self.now();
         let first = (now < FIRST_ROUND_TIMEOUT).then_some(FIRST_ROUND_TIMEOUT);
         let due = [self.checker.next_due(now), self.dials.next_due(), first];
-        due.into_iter().flatten().min().map(|due| self.began + due)
+        due.into_iter().flatten().min().map(|due| self.started_at + due)
     }
 
     fn publish_report(&mut self) {
@@ -212,15 +215,15 @@ impl Tester<'_> {
         let mut faults = self.checker.faults(now);
         faults.extend(self.dials.failed().filter_map(|(address, error)| {
             let host = address.parse::<SocketAddr>().ok()?.ip();
-            let items = self.setup.desired.borrow().items.clone();
-            let peer = items
+            let assignments = self.setup.desired.borrow().assignments.clone();
+            let peer = assignments
                 .peers
                 .values()
                 .find(|peer| peer.underlay.parse() == Ok(host))?;
             Some(ConnectivityFault::Manager {
                 node: self
                     .checker
-                    .responsive_peer(peer_addresses::peer_address(&items, peer)?)?,
+                    .responsive_peer(peer_addresses::peer_address(&assignments, peer)?)?,
                 address: address.to_string(),
                 error: error.to_string(),
             })
@@ -230,20 +233,23 @@ impl Tester<'_> {
         if self.reported.as_ref() == Some(&faults) && is_first != is_tested {
             return;
         }
-        let own = self.setup.self_index;
-        let items = self.setup.desired.borrow().items.clone();
-        let formatter = FaultFormatter { items: &items, own };
+        let self_index = self.setup.self_index;
+        let assignments = self.setup.desired.borrow().assignments.clone();
+        let formatter = FaultFormatter {
+            assignments: &assignments,
+            self_index,
+        };
         let (outbound, local) = faults
             .iter()
             .cloned()
-            .partition(|fault| fault.receiver(own).is_some());
+            .partition(|fault| fault.receiver(self_index).is_some());
         let report = ConnectivityReport {
             findings: formatter.findings(&local),
             outbound,
             unreachable: is_tested.then(|| {
                 faults
                     .iter()
-                    .filter_map(|fault| fault.disconnected_peer(own))
+                    .filter_map(|fault| fault.disconnected_peer(self_index))
                     .collect()
             }),
         };

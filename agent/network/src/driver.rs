@@ -359,8 +359,8 @@ impl Driver {
         network_id: &str,
     ) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
-        let parts = &mut state.records.parts;
-        if parts
+        let external = &mut state.records.external_networks;
+        if external
             .insert(engine_id.to_string(), network_id.to_string())
             .is_none()
         {
@@ -373,7 +373,7 @@ impl Driver {
     /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has
     /// created on this node.
     pub async fn external_networks(&self) -> BTreeMap<String, String> {
-        self.shared.state.lock().await.records.parts.clone()
+        self.shared.state.lock().await.records.external_networks.clone()
     }
 
     /// Forgets a network that the Engine no longer has.
@@ -386,9 +386,9 @@ impl Driver {
 
     async fn create_endpoint(&self, request: &driver_protocol::CreateEndpoint) -> Result<Value, DriverError> {
         let plane = self.wait_for_data_plane().await?;
-        let items = plane.desired.borrow().items.clone();
+        let assignments = plane.desired.borrow().assignments.clone();
         let mut state = self.shared.state.lock().await;
-        let created = state.records.create_endpoint(&items, request)?;
+        let created = state.records.create_endpoint(&assignments, request)?;
         state.save()?;
         drop(state);
         Ok(to_value(&created))
@@ -458,8 +458,8 @@ impl Driver {
         endpoint_id: &str,
         plan: &JoinPlan,
     ) -> Result<(), DriverError> {
-        let items = plane.desired.borrow().items.clone();
-        let networks = tables::networks(&items);
+        let assignments = plane.desired.borrow().assignments.clone();
+        let networks = tables::networks(&assignments);
         let mut mtu = *plane.mtu.borrow();
         if let Some(network) = networks.get(plan.network_id.as_str()) {
             mtu = tables::container_mtu(network, mtu);
@@ -531,7 +531,7 @@ impl Driver {
             return Ok(json!({}));
         }
         let plane = self.wait_for_data_plane().await?;
-        let mesh = published_ports(&plane.desired.borrow().items);
+        let mesh = published_ports(&plane.desired.borrow().assignments);
         let snapshot = self.shared.links.snapshot().await?;
         let mut guard = self.shared.state.lock().await;
         let state = &mut *guard;

@@ -59,15 +59,19 @@ impl ZoneServer {
     /// Brings the server up to date after any change.
     pub async fn sync(
         &mut self,
-        items: &Assignments,
+        assignments: &Assignments,
         alive: &BTreeMap<u32, bool>,
         silent: &BTreeSet<u32>,
         self_index: u32,
-        own: &[IpAddr],
+        local_addresses: &[IpAddr],
         problems: &mut Problems,
     ) {
-        self.addresses = own.iter().copied().chain(shared_addresses(items)).collect();
-        if items.zones.is_empty() {
+        self.addresses = local_addresses
+            .iter()
+            .copied()
+            .chain(shared_addresses(assignments))
+            .collect();
+        if assignments.zones.is_empty() {
             self.stop();
             problems.extend(self.apply_rate_limits(&BTreeSet::new()).await.err());
             return;
@@ -78,7 +82,10 @@ impl ZoneServer {
             problems.push(problem);
             return;
         }
-        problems.extend(self.certificates.sync(&self.identity.borrow_and_update(), items));
+        problems.extend(
+            self.certificates
+                .sync(&self.identity.borrow_and_update(), assignments),
+        );
         if self.server.is_none() {
             let started = self
                 .certificates
@@ -91,17 +98,17 @@ impl ZoneServer {
                 )),
             }
         }
-        let hosts = self.hosts(items);
+        let hosts = self.hosts(assignments);
         if let Some(server) = &self.server {
-            let scene = ZoneInputs {
-                items,
+            let inputs = ZoneInputs {
+                assignments,
                 alive,
                 silent,
                 self_index,
-                own_addresses: own,
+                local_addresses,
                 hosts: &hosts,
             };
-            server.update(self.addresses.clone(), zones(&scene));
+            server.update(self.addresses.clone(), zones(&inputs));
             problems.extend(bind_errors(
                 server.status().borrow().bind_errors.iter().map(Arc::as_ref),
             ));
@@ -147,12 +154,12 @@ impl ZoneServer {
     }
 
     /// The host names that the gateway's routers serve.
-    fn hosts(&mut self, items: &Assignments) -> BTreeSet<String> {
-        let Some(gateway) = items.named.values().find(|named| named.is_gateway) else {
+    fn hosts(&mut self, assignments: &Assignments) -> BTreeSet<String> {
+        let Some(gateway) = assignments.named.values().find(|named| named.is_gateway) else {
             self.routes = None;
             return BTreeSet::new();
         };
-        let others = items
+        let others = assignments
             .named
             .values()
             .filter(|named| !named.is_gateway && !named.labels.is_empty());

@@ -76,13 +76,13 @@ impl Network {
                 }
             }
             if !aggregator.is_empty() {
-                let items = self.desired.borrow().items.clone();
+                let assignments = self.desired.borrow().assignments.clone();
                 let locals = self.driver.connected_endpoints().borrow().clone();
-                let flows = aggregator.take_flows(&items, &locals, clock.now());
+                let flows = aggregator.take_flows(&assignments, &locals, clock.now());
                 // A send fails only if there is no reader. The loop then ends before the next batch.
                 drop(sender.send(Arc::new(flows)));
             }
-            if watch.is_over() {
+            if watch.is_stale() {
                 // The old watch must be dropped first, because dropping it later would also stop the new
                 // watch.
                 drop(watch);

@@ -56,7 +56,7 @@ impl IngressIpv6 {
     /// Adds and removes IPv6 addresses, and returns a copy of `locals` that includes these addresses. The data plane must be updated afterwards, so that no client reaches a new task before the task has its address.
     pub async fn sync(
         &mut self,
-        items: &Assignments,
+        assignments: &Assignments,
         locals: &BTreeMap<String, ConnectedEndpoint>,
         links: &Links,
         snapshot: &Snapshot,
@@ -67,7 +67,7 @@ impl IngressIpv6 {
         let running: BTreeSet<u32> = running.map(|link| link.index).collect();
         self.configured.retain(|ifindex, _| running.contains(ifindex));
         let mut samples = SampleTasks::new();
-        for backend in backends(items, locals) {
+        for backend in backends(assignments, locals) {
             if !running.contains(&backend.local.ifindex) {
                 continue;
             }

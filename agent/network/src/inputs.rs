@@ -44,7 +44,7 @@ pub struct NetworkConfig {
 /// The desired state of the network, derived from [`crate::core::desired::DesiredState`].
 #[derive(Debug, Clone, Default)]
 pub struct DesiredNetworkState {
-    pub items: Arc<Assignments>,
+    pub assignments: Arc<Assignments>,
     /// The Raft index of `assignments`.
     pub index: u64,
     /// The hashes of this node's ended tasks. `assignments` may still list these tasks.

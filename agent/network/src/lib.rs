@@ -45,7 +45,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
-use skep_failover::{Held, Probe};
+use skep_failover::{LeaseStatus, Probe};
 use skep_model::Flow;
 use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
@@ -163,21 +163,21 @@ impl Network {
     pub fn is_isolated(&self) -> bool {
         let (alive, faults) = (
             self.probe.alive.borrow().clone(),
-            self.probe.troubles.borrow().clone(),
+            self.probe.path_faults.borrow().clone(),
         );
-        let is_silent = |node| faults.get(node).is_some_and(|trouble| trouble.silence.is_some());
+        let is_silent = |node| faults.get(node).is_some_and(|fault| fault.silence.is_some());
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
     /// Returns the unexpected source addresses of probes: those that differ from the sender's known address.
     pub fn unexpected_sources(&self) -> Vec<IpAddr> {
-        let faults = self.probe.troubles.borrow();
-        faults.values().filter_map(|trouble| trouble.source).collect()
+        let faults = self.probe.path_faults.borrow();
+        faults.values().filter_map(|fault| fault.source).collect()
     }
 
     /// The active node of each floating IP, by the address's index.
-    pub fn floating_ip_owners(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
-        self.probe.held.clone()
+    pub fn floating_ip_owners(&self) -> watch::Receiver<Arc<BTreeMap<u32, LeaseStatus>>> {
+        self.probe.lease_statuses.clone()
     }
 
     /// The cloud provider's view of the floating IPs that are active on this node. `None` without an ingress hook.

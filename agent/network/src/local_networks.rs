@@ -55,18 +55,18 @@ impl Network {
         &self,
         network: &NetworkAssignment,
     ) -> Result<String, NetworkError> {
-        let known = self.driver.local_networks().borrow().clone();
-        let items = self.desired.borrow().items.clone();
+        let registered = self.driver.local_networks().borrow().clone();
+        let assignments = self.desired.borrow().assignments.clone();
         let mut has_leftover = false;
         for local in self.engine.local_networks().await? {
             if local.network_id != network.network_id {
                 // A new network can reuse the name and subnet of a removed network at once. The leftover
                 // local network of the removed one may then clash with it.
-                let removed = !is_assigned(&items, &local.network_id);
+                let removed = !is_assigned(&assignments, &local.network_id);
                 has_leftover |= removed && !self.engine.remove_network(&local.engine_id, &local.name).await?;
                 continue;
             }
-            if !known.contains_key(&local.engine_id) {
+            if !registered.contains_key(&local.engine_id) {
                 // The driver has lost this network's options, and Docker will not resend them. So the agent
                 // reads them from the Engine and gives them to the driver.
                 self.driver.register_network(&local.create_request).await?;
@@ -90,17 +90,17 @@ impl Network {
     /// # Errors
     /// When the Engine does not respond.
     pub async fn remove_unused_networks(&self) -> Result<(), NetworkError> {
-        let items = self.desired.borrow().items.clone();
+        let assignments = self.desired.borrow().assignments.clone();
         let networks = self.driver.local_networks().borrow().clone();
         if networks
             .values()
-            .all(|network_id| is_assigned(&items, network_id))
+            .all(|network_id| is_assigned(&assignments, network_id))
         {
             return Ok(());
         }
         let _guard = self.local_network_lock.lock().await;
         for local in self.engine.local_networks().await? {
-            let is_unused = !is_assigned(&items, &local.network_id);
+            let is_unused = !is_assigned(&assignments, &local.network_id);
             if is_unused && !self.engine.remove_network(&local.engine_id, &local.name).await? {
                 tracing::debug!(network = local.name, "an unassigned network still has containers");
             }
@@ -111,9 +111,9 @@ impl Network {
     /// Removes the local networks of other drivers (such as macvlan) that are unused and no longer assigned
     /// to this node.
     async fn remove_unused_external_networks(&self) -> Result<(), EngineError> {
-        let items = self.desired.borrow().items.clone();
+        let assignments = self.desired.borrow().assignments.clone();
         for (engine_id, network_id) in self.driver.external_networks().await {
-            if !is_assigned(&items, &network_id)
+            if !is_assigned(&assignments, &network_id)
                 && self.engine.remove_network(&engine_id, &network_id).await?
             {
                 self.driver.unregister_network(&engine_id).await;
@@ -123,8 +123,8 @@ impl Network {
     }
 }
 
-fn is_assigned(items: &Assignments, network_id: &str) -> bool {
-    items.networks.contains_key(network_id)
+fn is_assigned(assignments: &Assignments, network_id: &str) -> bool {
+    assignments.networks.contains_key(network_id)
 }
 
 #[cfg(test)]
@@ -160,7 +160,7 @@ mod tests {
         records
             .create_network(&parse_local_network(listed).unwrap().create_request)
             .unwrap();
-        let known = &records.twins["e1"];
+        let known = &records.local_networks["e1"];
         assert_eq!(
             (known.network_id.as_str(), known.vni, known.internal),
             ("n1", 4097, true)

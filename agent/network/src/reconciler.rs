@@ -14,7 +14,7 @@ use skep_common::publish::publish;
 use skep_ebpf_loader::{
     Datapath, DatapathConfig, DropReason, FlowRoutes, FlowTables, GwbridgeEntry, Watch, max_flows,
 };
-use skep_failover::{DEFAULT_PORT, Lease, Peer, Watched};
+use skep_failover::{DEFAULT_PORT, Lease, Peer, ProbeSpec};
 use skep_host::core::address::DEFAULT_PORT as CONTROL_PORT;
 use skep_host::error_format::chain;
 use skep_model::Assignments;
@@ -102,7 +102,7 @@ pub struct Sinks {
     pub gateway: watch::Sender<Option<Arc<skep_gateway::feed::Feed>>>,
     /// The node's own name servers.
     pub name_servers: watch::Sender<Vec<SocketAddr>>,
-    pub probe_input: watch::Sender<Arc<Watched>>,
+    pub probe_input: watch::Sender<Arc<ProbeSpec>>,
     pub local_ingress: watch::Sender<Arc<LocalIngress>>,
     pub mtu: watch::Sender<u32>,
     /// The names of the host's bridges.
@@ -244,9 +244,9 @@ impl NetworkReconciler {
                 waiting.push(request);
             }
             link_due = None;
-            let began = Instant::now();
+            let started_at = Instant::now();
             let result = self.reconcile().await;
-            link_pause = (began.elapsed() * LINK_DEBOUNCE_FACTOR).clamp(LINK_DEBOUNCE, RESYNC_INTERVAL);
+            link_pause = (started_at.elapsed() * LINK_DEBOUNCE_FACTOR).clamp(LINK_DEBOUNCE, RESYNC_INTERVAL);
             let reply = result.map_err(|error| error.to_string());
             for request in waiting.drain(..) {
                 // The requester may have given up waiting.
@@ -258,7 +258,7 @@ impl NetworkReconciler {
     /// Applies the current inputs to the node. Then publishes the problems found and, on success, the applied
     /// Raft index.
     async fn reconcile(&mut self) -> Result<(), NetworkError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let desired = self.sources.desired.borrow_and_update().clone();
         let mut problems = Problems::default();
         problems.extend(self.flow_pressure.borrow().clone());
@@ -270,7 +270,7 @@ impl NetworkReconciler {
         }
         self.publish_outage(&result);
         publish(&self.sinks.problems, problems.sorted());
-        tracing::debug!(index = desired.index, took = ?began.elapsed(), "network pass");
+        tracing::debug!(index = desired.index, took = ?started_at.elapsed(), "network pass");
         // The index is published after the problems. A task that waits for the index therefore also sees the
         // problems of this update.
         if result.is_ok() {
@@ -309,31 +309,37 @@ impl NetworkReconciler {
         let source = source_address(&snapshot, self.config.data_path_address);
         let full = std::mem::take(&mut self.full_check_due);
         self.repair(&snapshot, &locals, source, full, problems).await;
-        let homes = self.sync_floating_ip_interfaces(&desired.items, &snapshot, problems);
+        let ip_placements = self.sync_floating_ip_interfaces(&desired.assignments, &snapshot, problems);
         let bridges = self.driver.bridges().await;
-        let ingress = homes
+        let ingress = ip_placements
             .values()
-            .filter_map(|home| Some(home.interface.as_ref()?.index));
+            .filter_map(|placement| Some(placement.interface.as_ref()?.index));
         let uplinks = uplinks(
             &snapshot,
             self.config.data_path_address,
             &ingress.collect(),
             &bridges.foreign,
         );
-        let own = primary_addresses(&uplinks);
+        let local_addresses = primary_addresses(&uplinks);
         let conflicts = self.driver.restore_ports(&snapshot).await;
         problems.extend(
             conflicts
                 .into_iter()
                 .map(|text| Problem::new(text, problems::PORT_REMEDY)),
         );
-        let occupied_ports = self.reserve_ports(&desired.items, &own, problems);
+        let occupied_ports = self.reserve_ports(&desired.assignments, &local_addresses, problems);
         let mtu = *self.sinks.mtu.borrow();
         let tunnel = self.sources.tunnel.borrow_and_update().clone();
         problems.extend(tunnel.problem);
         let locals = self
             .ingress_ipv6
-            .sync(&desired.items, &locals, self.driver.links(), &snapshot, problems)
+            .sync(
+                &desired.assignments,
+                &locals,
+                self.driver.links(),
+                &snapshot,
+                problems,
+            )
             .await;
         let egress = self
             .egress_ipv6
@@ -342,14 +348,14 @@ impl NetworkReconciler {
             problems.push(format!("containers do not reach the outside by IPv6: {error}"));
         }
         let inputs = Inputs {
-            items: &desired.items,
+            assignments: &desired.assignments,
             alive: &alive,
             silent: &silent,
             locals: &locals,
             uplinks: &uplinks,
             occupied_ports: &occupied_ports,
             withdrawn: &withdrawn,
-            floating_ip_interfaces: &homes,
+            floating_ip_interfaces: &ip_placements,
             tunnel_addresses: &tunnel.addresses,
             self_index: self.config.self_index,
             mtu,
@@ -360,7 +366,7 @@ impl NetworkReconciler {
         problems.extend(built.problems);
         peer_addresses::add_nat_addresses(
             &mut built.tables,
-            &desired.items,
+            &desired.assignments,
             self.config.self_index,
             self.config.data_path_address,
         );
@@ -396,10 +402,17 @@ impl NetworkReconciler {
         publish(&self.sinks.probe_input, probe_input(desired));
         let index = self.config.self_index;
         self.zones
-            .sync(&desired.items, &alive, &silent, index, &own, problems)
+            .sync(
+                &desired.assignments,
+                &alive,
+                &silent,
+                index,
+                &local_addresses,
+                problems,
+            )
             .await;
         let firewall = script(&FirewallInputs {
-            ports: &(&published_ports(&desired.items) - &occupied_ports),
+            ports: &(&published_ports(&desired.assignments) - &occupied_ports),
             dedicated: dedicated_ports(&built.tables),
             locals: locals.values().collect(),
             gwbridge: built.tables.gwbridge.as_ref(),
@@ -407,7 +420,10 @@ impl NetworkReconciler {
             mesh_address: MESH_ADDRESS,
             node_address: source.unwrap_or(Ipv4Addr::LOCALHOST),
             data_path_port: self.config.data_path_port,
-            public_address: peer_addresses::translated_address(&desired.items, self.config.data_path_address),
+            public_address: peer_addresses::translated_address(
+                &desired.assignments,
+                self.config.data_path_address,
+            ),
             extra_chains: allow_lists::chain(&built.tables) + &source_ports::chains(&built.tables),
         });
         self.sync_firewall(firewall, &locals, problems).await?;
@@ -471,28 +487,28 @@ impl NetworkReconciler {
     /// leases.
     fn sync_floating_ip_interfaces(
         &mut self,
-        items: &Assignments,
+        assignments: &Assignments,
         snapshot: &Snapshot,
         problems: &mut Problems,
     ) -> Placements {
         problems.extend(self.sources.ingress_problems.borrow_and_update().clone());
         let data_path_address = self.config.data_path_address;
         let self_index = self.config.self_index;
-        let (homes, errors) = placements(items, snapshot, data_path_address, self_index);
+        let (ip_placements, errors) = placements(assignments, snapshot, data_path_address, self_index);
         problems.extend(errors);
-        if self.sinks.local_ingress.borrow().placements != homes {
+        if self.sinks.local_ingress.borrow().placements != ip_placements {
             match raw_socket::devices() {
                 Ok(devices) => {
-                    let homes = homes.clone();
+                    let ip_placements = ip_placements.clone();
                     self.sinks.local_ingress.send_replace(Arc::new(LocalIngress {
-                        placements: homes,
+                        placements: ip_placements,
                         devices,
                     }));
                 }
                 Err(error) => problems.push(format!("floating IPs: {error}")),
             }
         }
-        homes
+        ip_placements
     }
 
     /// Repairs Skep's own interfaces if necessary, and adjusts their MTU when the underlay's MTU changes.
@@ -591,11 +607,13 @@ impl NetworkReconciler {
     /// Reserves the published ports, and returns those that another process has already bound.
     fn reserve_ports(
         &mut self,
-        items: &Assignments,
-        own: &[IpAddr],
+        assignments: &Assignments,
+        local_addresses: &[IpAddr],
         problems: &mut Problems,
     ) -> BTreeSet<Port> {
-        let failed = self.port_guards.reserve(&published_ports(items), own);
+        let failed = self
+            .port_guards
+            .reserve(&published_ports(assignments), local_addresses);
         let causes = failed.iter();
         let causes = causes.map(|(port, error)| (port.number, (protocol_name(port.protocol), chain(error))));
         for (ports, (protocol, error)) in group_by_cause(causes) {
@@ -693,21 +711,29 @@ fn namespaces(locals: &BTreeMap<String, ConnectedEndpoint>) -> BTreeMap<IpAddr, 
 }
 
 /// Collects the input of the liveness probes: signing keys, peers, floating IP leases and ended tasks.
-fn probe_input(desired: &DesiredNetworkState) -> Arc<Watched> {
-    let peers = desired.items.peers.values().filter_map(|peer| {
+fn probe_input(desired: &DesiredNetworkState) -> Arc<ProbeSpec> {
+    let peers = desired.assignments.peers.values().filter_map(|peer| {
         Some(Peer {
             index: peer.index,
-            address: (peer_addresses::peer_address(&desired.items, peer)?, DEFAULT_PORT).into(),
+            address: (
+                peer_addresses::peer_address(&desired.assignments, peer)?,
+                DEFAULT_PORT,
+            )
+                .into(),
         })
     });
-    let leases = desired.items.floating_ips.values().map(|item| Lease {
-        index: item.index,
-        epoch: item.epoch,
-        owners: item.owners.clone(),
-        observers: item.observers.clone(),
-    });
-    Arc::new(Watched {
-        keys: probe_keys(&desired.items),
+    let leases = desired
+        .assignments
+        .floating_ips
+        .values()
+        .map(|floating_ip| Lease {
+            index: floating_ip.index,
+            epoch: floating_ip.epoch,
+            owners: floating_ip.owners.clone(),
+            observers: floating_ip.observers.clone(),
+        });
+    Arc::new(ProbeSpec {
+        keys: probe_keys(&desired.assignments),
         peers: peers.collect(),
         leases: leases.collect(),
         withdrawn: desired.ended_tasks.as_ref().clone(),

@@ -87,7 +87,7 @@ pub async fn start(
         address,
         data_path_port: config.data_path_port,
         desired: desired.clone(),
-        probe_faults: peers.probe.troubles.clone(),
+        probe_faults: peers.probe.path_faults.clone(),
         tunnel: tunnel.state.clone(),
         mtu: sinks.mtu.subscribe(),
         namespace: namespace.clone(),
@@ -231,7 +231,7 @@ fn start_probes(
     let leases = sink.leases.subscribe();
     let probe = skep_failover::start(probe_config, sinks.probe_input.subscribe(), Box::new(sink))?;
     let (finding_sender, finding) = watch::channel(DsrStatus::default());
-    let foreign = dsr_check::run(dsr_check::Setup {
+    let dsr_task = dsr_check::run(dsr_check::Setup {
         self_index: config.self_index,
         desired: desired.clone(),
         alive: probe.alive.clone(),
@@ -242,13 +242,13 @@ fn start_probes(
     let router = router_check::run(sinks.local_ingress.subscribe(), routers_sender);
     let address_sources = address_reconciler::Sources {
         local_ingress: sinks.local_ingress.subscribe(),
-        held: probe.held.clone(),
+        lease_statuses: probe.lease_statuses.clone(),
         alive: probe.alive.clone(),
         rtt: probe.rtt.clone(),
         errors: faults,
     };
     let mut helpers = vec![
-        AbortOnDropHandle::new(tokio::spawn(foreign)),
+        AbortOnDropHandle::new(tokio::spawn(dsr_task)),
         AbortOnDropHandle::new(tokio::spawn(router)),
     ];
     let outputs = provider::Outputs::default();

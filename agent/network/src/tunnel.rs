@@ -149,9 +149,9 @@ impl Tunnel {
 
     /// Updates the WireGuard devices, and returns how long to wait before the next update.
     async fn reconcile(&mut self) -> Duration {
-        let items = self.setup.desired.borrow_and_update().items.clone();
+        let assignments = self.setup.desired.borrow_and_update().assignments.clone();
         let before = self.setup.state.borrow().clone();
-        let result = self.sync_devices(&items).await;
+        let result = self.sync_devices(&assignments).await;
         let mut state = State {
             keys: self.keys.public(),
             ..State::default()
@@ -159,9 +159,9 @@ impl Tunnel {
         let mut pause = POLL_INTERVAL;
         match result {
             Ok(Some(sessions)) => {
-                let peers = tunnel::peers(&items);
+                let peers = tunnel::peers(&assignments);
                 state.up = true;
-                state.addresses = Arc::new(tunnel::tunnel_addresses(&items, &peers, &sessions));
+                state.addresses = Arc::new(tunnel::tunnel_addresses(&assignments, &peers, &sessions));
                 if self.changed_at.elapsed() < FAST_POLL_DURATION || self.keys.pairs.len() > 1 {
                     pause = FAST_POLL_INTERVAL;
                 }
@@ -183,11 +183,14 @@ impl Tunnel {
 
     /// Updates the devices, and returns the public keys of the peers that have a session. Returns `None` if
     /// nothing needs encryption.
-    async fn sync_devices(&mut self, items: &Assignments) -> Result<Option<BTreeSet<Bytes>>, TunnelError> {
+    async fn sync_devices(
+        &mut self,
+        assignments: &Assignments,
+    ) -> Result<Option<BTreeSet<Bytes>>, TunnelError> {
         if self.keys.is_expired(now_s()) && self.keys.start_rotation(&PrivateKey::generate(), now_s()) {
             tracing::info!("the node's WireGuard keys are replaced");
         }
-        let is_needed = tunnel::is_needed(items);
+        let is_needed = tunnel::is_needed(assignments);
         if !is_needed {
             self.keys.retain_newest();
         }
@@ -196,7 +199,7 @@ impl Tunnel {
             self.remove_devices_except(&[]).await?;
             return Ok(None);
         }
-        let peers = tunnel::peers(items);
+        let peers = tunnel::peers(assignments);
         let mtu = tunnel::device_mtu(*self.setup.mtu.borrow_and_update());
         let mut sessions = BTreeMap::new();
         for pair in self.keys.pairs.clone() {
@@ -212,7 +215,9 @@ impl Tunnel {
         let alive = self.setup.alive.borrow_and_update().clone();
         let newest = self.keys.pairs.last().and_then(|pair| sessions.get(&pair.slot));
         let reached = newest.is_some_and(|newest| {
-            tunnel::has_all_sessions(items, newest, |index| alive.get(&index).copied().unwrap_or(true))
+            tunnel::has_all_sessions(assignments, newest, |index| {
+                alive.get(&index).copied().unwrap_or(true)
+            })
         });
         self.keys.advance(reached, now_s());
         self.update_route().await?;
@@ -275,9 +280,9 @@ impl Tunnel {
     }
 
     /// Removes the WireGuard devices whose slot is not in `active`.
-    async fn remove_devices_except(&mut self, kept: &[u32]) -> Result<(), TunnelError> {
+    async fn remove_devices_except(&mut self, active: &[u32]) -> Result<(), TunnelError> {
         for slot in [0, 1] {
-            if !kept.contains(&slot) {
+            if !active.contains(&slot) {
                 self.devices.remove(&self.setup.context, slot).await?;
                 self.applied.remove(&slot);
                 self.routed_slot = self.routed_slot.filter(|routed| *routed != slot);

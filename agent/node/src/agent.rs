@@ -69,8 +69,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     // Start the driver as early as possible, because a starting Docker Engine waits for it.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
     let from_migrate = bind(&port_forwarding::socket_path(&options.socket))?;
-    let passing = port_forwarding::server::serve(from_migrate, options.state_dir.clone(), driver.clone());
-    let _passing = AbortOnDropHandle::new(tokio::spawn(passing));
+    let forwarding = port_forwarding::server::serve(from_migrate, options.state_dir.clone(), driver.clone());
+    let _forwarding = AbortOnDropHandle::new(tokio::spawn(forwarding));
     let (reverse_tunnels, from_managers) = mpsc::channel(REVERSE_TUNNEL_BACKLOG);
     let daemon = Daemon::new(AgentContext {
         state_dir: options.state_dir.clone(),
@@ -189,10 +189,10 @@ async fn run_daemon(daemon: Arc<Daemon>) -> anyhow::Result<()> {
     tokio::spawn(memory::trim_periodically());
     let mut line = String::new();
     loop {
-        let now = status_line(&daemon.membership());
-        if now != line {
-            notify(&[NotifyState::Status(&now)]);
-            line = now;
+        let current = status_line(&daemon.membership());
+        if current != line {
+            notify(&[NotifyState::Status(&current)]);
+            line = current;
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
     }

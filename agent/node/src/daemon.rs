@@ -201,10 +201,10 @@ fn managers(channels: &MemberChannels) -> Vec<(String, String)> {
             .filter(|n| n.raft_id != 0 && !n.manager_address.is_empty());
         return nodes.map(|n| (n.id.clone(), n.manager_address.clone())).collect();
     }
-    let items = channels.desired.borrow().items.clone();
+    let assignments = channels.desired.borrow().assignments.clone();
     let node_at = |address: &str| {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let peer = items
+        let peer = assignments
             .peers
             .values()
             .find(|peer| peer.underlay == host.trim_matches(['[', ']']));

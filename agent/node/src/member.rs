@@ -108,7 +108,7 @@ impl Member {
         let engine = &context.engine;
         let desired = channels.desired.subscribe();
         let network = channels.network.subscribe();
-        let is_new = desired.borrow().items.is_empty();
+        let is_new = desired.borrow().assignments.is_empty();
         // These two tasks end by themselves, because some of their steps must not be cut short.
         self.tasks.spawn(reconciler::run(reconciler::Setup {
             channels: reconciler::Channels::new(&channels),

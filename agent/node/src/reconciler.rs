@@ -162,7 +162,7 @@ impl Reconciler {
             channels: setup.channels,
             limiter: CallLimiter::new(parallel_starts(), PERMIT_TIMEOUT),
             pulls: Pulls::default(),
-            may_have_own_images: Mutex::new(true),
+            may_have_builtin_images: Mutex::new(true),
             gateway: setup.gateway,
             calls: TaskTracker::new(),
         };
@@ -460,9 +460,9 @@ impl Reconciler {
     /// Files that cannot be removed now are found again at the next full listing.
     fn remove_files(&self, task_id: String) {
         let files = self.worker.files.clone();
-        let is_kept = self.observed.containers.values().any(|c| c.task_id == task_id);
+        let has_container = self.observed.containers.values().any(|c| c.task_id == task_id);
         tokio::task::spawn_blocking(move || {
-            let removed = if is_kept {
+            let removed = if has_container {
                 files.remove_secrets(&task_id)
             } else {
                 files.remove(&task_id)

@@ -126,7 +126,7 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
         session.node_status = session.current_node_status();
         let client = connect(SessionConfig {
             credentials: session.channels.credentials.clone(),
-            hello: session.node_status.clone(),
+            status: session.node_status.clone(),
         });
         let reason = session.serve(client).await;
         tracing::warn!(%reason, "the session starts anew");
@@ -160,7 +160,7 @@ impl Session {
                 Ok(()) = applied.changed() => self.acknowledge(&client).await,
                 _ = resend.tick() => {
                     self.storage.check().await;
-                    self.reported.forget_unconfirmed(&self.channels.desired.borrow().items);
+                    self.reported.forget_unconfirmed(&self.channels.desired.borrow().assignments);
                     self.report_tasks(&client).await
                 }
             };
@@ -186,18 +186,18 @@ impl Session {
                 self.acknowledge(client).await?;
             }
             SessionEvent::Assignments(message) => {
-                let folded = self.channels.desired.borrow().apply(&message);
-                self.apply_assignments(folded.map_err(|error| error.to_string())?)
+                let updated = self.channels.desired.borrow().apply(&message);
+                self.apply_assignments(updated.map_err(|error| error.to_string())?)
                     .await;
                 self.report_tasks(client).await?;
             }
-            SessionEvent::Seen(seen) => {
+            SessionEvent::CommitProof(seen) => {
                 if let Err(error) = self.high_water_mark.store_throttled(&seen).await {
                     tracing::warn!(error = %chain(&error), "cannot save the swarm's high-water mark");
                 }
             }
             SessionEvent::Log(request) => self.logs.send(request),
-            SessionEvent::Visit(request) => self.tunnels.open(request),
+            SessionEvent::Tunnel(request) => self.tunnels.open(request),
             SessionEvent::Disconnected { reason } => self.handle_disconnect(reason),
         }
         Ok(())
@@ -208,13 +208,17 @@ impl Session {
         self.storage.store(&desired).await;
         if let Some(mut managers) = desired.managers() {
             // The swarm may still know this node's own manager by an address that is gone.
-            let own = &self.channels.advertise;
-            if self.channels.manager.borrow().is_some() && !managers.addresses.contains(own) {
-                managers.addresses.push(own.clone());
+            let advertised = &self.channels.advertise;
+            if self.channels.manager.borrow().is_some() && !managers.addresses.contains(advertised) {
+                managers.addresses.push(advertised.clone());
             }
             self.channels.managers.send_replace(managers);
         }
-        tracing::debug!(index = desired.index, items = desired.items.len(), "assignments");
+        tracing::debug!(
+            index = desired.index,
+            items = desired.assignments.len(),
+            "assignments"
+        );
         self.channels.desired.send_replace(desired);
     }
 
@@ -246,7 +250,7 @@ impl Session {
             return Ok(());
         }
         self.node_status = status.clone();
-        send(client, NodeMessage::Hello(status)).await
+        send(client, NodeMessage::Status(status)).await
     }
 
     /// Reports the task statuses that the managers do not have yet.
@@ -257,7 +261,7 @@ impl Session {
         let statuses = self.channels.statuses.borrow().clone();
         let reports = self
             .reported
-            .take_due(&self.channels.desired.borrow().items, &statuses);
+            .take_due(&self.channels.desired.borrow().assignments, &statuses);
         if reports.is_empty() {
             return Ok(());
         }

@@ -153,7 +153,7 @@ impl MemberChannels {
     /// Records that the node is behind NAT. The addresses must be set already.
     pub fn set_nat(&mut self, nat: Nat) {
         self.nat = Some(nat);
-        self.credentials.own_manager = nat
+        self.credentials.local_manager = nat
             .local_manager(&self.advertise)
             .map(|local| (self.advertise.clone(), local.to_string()));
         self.client = Arc::new(NodeClient::new(self.credentials.clone()));
@@ -169,7 +169,7 @@ impl MemberChannels {
         let managers = watch::Sender::new(managers);
         let credentials = Credentials {
             identity: identity.subscribe(),
-            own_manager: None,
+            local_manager: None,
             managers: managers.subscribe(),
             clock,
         };
@@ -234,8 +234,8 @@ impl MemberChannels {
         predicate: impl FnMut(&T) -> bool,
     ) -> Option<T> {
         let mut channel = channel.subscribe();
-        let wanted = async { channel.wait_for(predicate).await.ok().map(|value| value.clone()) };
-        self.shutdown.run_until_cancelled(wanted).await.flatten()
+        let matched = async { channel.wait_for(predicate).await.ok().map(|value| value.clone()) };
+        self.shutdown.run_until_cancelled(matched).await.flatten()
     }
 
     pub fn reporter(&self) -> ConditionReporter {

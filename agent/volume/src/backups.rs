@@ -55,10 +55,13 @@ pub async fn run(context: NodeContext) {
     let start_due = |manager| start_due(manager, context.clock.clone());
     let leading = run_while_leader(&context.node_id, context.manager.clone(), start_due);
     let store = Store::new(&context);
-    let start = |item| run_job(Job::new(&context, item));
+    let start = |assignment| run_job(Job::new(&context, assignment));
     tokio::join!(
         leading,
-        reconcile(context.desired.clone(), start, |items| sweep(&store, items))
+        reconcile(context.desired.clone(), start, |assignments| sweep(
+            &store,
+            assignments
+        ))
     );
 }
 
@@ -87,12 +90,12 @@ async fn reconcile<J, S>(
     let mut has_leftovers = true;
     let mut jobs = TaskSet::default();
     loop {
-        let now = desired.borrow_and_update().clone();
+        let current = desired.borrow_and_update().clone();
         // Cached assignments may list jobs that ended long ago, so only assignments from the managers count.
-        if now.complete {
-            has_leftovers |= !jobs.sync(&now.items.volume_jobs, &start).is_empty();
+        if current.complete {
+            has_leftovers |= !jobs.sync(&current.assignments.volume_jobs, &start).is_empty();
             if has_leftovers {
-                let swept = sweep(now.items).await;
+                let swept = sweep(current.assignments).await;
                 let warn = |error: &VolumeError| {
                     tracing::warn!(error = error.text, "cannot clean up after a job on volumes")
                 };
@@ -106,9 +109,9 @@ async fn reconcile<J, S>(
     }
 }
 
-async fn sweep(store: &Store, items: Arc<Assignments>) -> Result<(), VolumeError> {
+async fn sweep(store: &Store, assignments: Arc<Assignments>) -> Result<(), VolumeError> {
     for id in Scratch::job_ids(&store.state_dir)? {
-        if !items.volume_jobs.contains_key(&id) {
+        if !assignments.volume_jobs.contains_key(&id) {
             store.engine.remove(&restore_test::container_name(&id)).await?;
             Scratch::for_job(&store.state_dir, &id).clear().await?;
         }
@@ -117,7 +120,7 @@ async fn sweep(store: &Store, items: Arc<Assignments>) -> Result<(), VolumeError
 }
 
 async fn run_job(job: Job) {
-    let requested = job.item().job;
+    let requested = job.assignment().job;
     let id = &requested.id;
     let kind = requested.kind().as_str();
     let volumes = &requested.volumes;
@@ -153,7 +156,7 @@ async fn prune(job: &Job) -> Result<String, VolumeError> {
             .work::<Option<usize>>(Work::Prune {
                 swarm,
                 now,
-                keep: job.item().recorded,
+                keep: job.assignment().recorded,
             })
             .await?
         {
@@ -172,7 +175,7 @@ mod tests {
     async fn jobs_wait_for_the_managers_and_a_failed_sweep_is_retried() {
         let log = Timeline::new();
         let mut cached = DesiredState::default();
-        Arc::make_mut(&mut cached.items)
+        Arc::make_mut(&mut cached.assignments)
             .volume_jobs
             .insert("job".into(), VolumeJobAssignment::default());
         let desired = watch::Sender::new(cached);

@@ -79,8 +79,8 @@ pub fn ensure_complete(passes: &[PassStats]) -> Result<(), VolumeError> {
 
 /// Waits until the assignment meets a condition. Never returns if the assignment is gone, because its task is
 /// then being dropped.
-pub async fn until<T>(item: &watch::Receiver<T>, condition: impl FnMut(&T) -> bool) {
-    if item.clone().wait_for(condition).await.is_err() {
+pub async fn until<T>(assignment: &watch::Receiver<T>, condition: impl FnMut(&T) -> bool) {
+    if assignment.clone().wait_for(condition).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
@@ -88,7 +88,7 @@ pub async fn until<T>(item: &watch::Receiver<T>, condition: impl FnMut(&T) -> bo
 /// Runs `work` until the leader has decided the move. If `work` fails, reports that to the managers, and the
 /// leader then ends the move.
 pub async fn until_decided(
-    item: &watch::Receiver<MoveAssignment>,
+    assignment: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
     work: impl Future<Output = Result<(), VolumeError>>,
 ) {
@@ -101,7 +101,7 @@ pub async fn until_decided(
     };
     tokio::select! {
         biased;
-        () = until(item, |item| item.phase().is_decided()) => {}
+        () = until(assignment, |assignment| assignment.phase().is_decided()) => {}
         () = working => {}
     }
 }
@@ -114,17 +114,17 @@ where
 {
     loop {
         match step().await {
-            Ok(kept) => {
-                tracing::info!(?kept, "cleaned up after a move of volumes");
+            Ok(retained) => {
+                tracing::info!(?retained, "cleaned up after a move of volumes");
                 return status.send_modify(|status| {
-                    (status.is_done, status.retained, status.error) = (true, kept, String::new());
+                    (status.is_done, status.retained, status.error) = (true, retained, String::new());
                 });
             }
             Err(error) => {
-                let note = |status: &mut MoveStatus| {
+                let set_error = |status: &mut MoveStatus| {
                     std::mem::replace(&mut status.error, error.text.clone()) != error.text
                 };
-                if status.send_if_modified(note) {
+                if status.send_if_modified(set_error) {
                     tracing::warn!(error = error.text, "cannot clean up after a move of volumes");
                 }
             }

@@ -45,7 +45,7 @@ fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Volu
     let found = [("freezer", FREEZER_FILE_V1), ("", FREEZER_FILE_V2)]
         .into_iter()
         .find_map(|(controller, file)| {
-            let own = skep_host::core::cgroup::cgroup_dir(&mounts, &groups, controller)?;
+            let cgroup_dir = skep_host::core::cgroup::cgroup_dir(&mounts, &groups, controller)?;
             // The container's init process may have moved into a child cgroup. A cgroup without the
             // container's id may hold other programs.
             let is_container = |group: &&Path| {
@@ -53,7 +53,7 @@ fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Volu
                     .file_name()
                     .is_some_and(|name| name.to_string_lossy().contains(container_id))
             };
-            Some(own.ancestors().filter(is_container).last()?.join(file))
+            Some(cgroup_dir.ancestors().filter(is_container).last()?.join(file))
         });
     let missing = || VolumeError::permanent("the kernel has no freezer for the task's container");
     found.map(Some).ok_or_else(missing)
@@ -131,15 +131,15 @@ fn thaw(freezer_files: &[PathBuf]) -> io::Result<()> {
 
 /// Thaws the cgroups listed in the marker file, and removes the file. The agent also calls this at startup.
 pub fn thaw_recorded(run_dir: &Path) {
-    let note = run_dir.join(MARKER_FILE);
-    let thawed = if_found(fs::read_to_string(&note)).and_then(|text| match text {
+    let marker = run_dir.join(MARKER_FILE);
+    let thawed = if_found(fs::read_to_string(&marker)).and_then(|text| match text {
         Some(text) => {
-            thaw(&text.lines().map(PathBuf::from).collect::<Vec<_>>()).and_then(|()| fs::remove_file(&note))
+            thaw(&text.lines().map(PathBuf::from).collect::<Vec<_>>()).and_then(|()| fs::remove_file(&marker))
         }
         None => Ok(()),
     });
     if let Err(error) = thawed {
-        tracing::error!(error = %chain(&error), note = %note.display(), "cannot thaw the containers that a backup or a copy has frozen");
+        tracing::error!(error = %chain(&error), note = %marker.display(), "cannot thaw the containers that a backup or a copy has frozen");
     }
 }
 

@@ -36,7 +36,7 @@ const MAX_MARKERS: usize = 1024;
 /// The I/O operations of [`report_loop`].
 #[async_trait]
 trait Host: Sync {
-    async fn scan(&self, items: &Assignments) -> Result<ReportVolumes, VolumeError>;
+    async fn scan(&self, assignments: &Assignments) -> Result<ReportVolumes, VolumeError>;
     async fn send(&self, report: ReportVolumes) -> Result<(), VolumeError>;
 }
 
@@ -64,21 +64,26 @@ struct Trigger {
 
 impl Trigger {
     fn new(desired: &DesiredState, statuses: &Statuses) -> Trigger {
-        let items = &desired.items;
-        let tasks = items.tasks.values();
-        let tasks = tasks.filter(|task| !items.volumes.is_empty() && !task.spec.container.mounts.is_empty());
+        let assignments = &desired.assignments;
+        let tasks = assignments.tasks.values();
+        let tasks =
+            tasks.filter(|task| !assignments.volumes.is_empty() && !task.spec.container.mounts.is_empty());
         let progress = |id: &String| statuses.get(id).map(|status| (status.state, status.err.clone()));
         Trigger {
             is_complete: desired.complete,
-            volumes: items.volumes.values().cloned().collect(),
-            scan: scan_index(items),
+            volumes: assignments.volumes.values().cloned().collect(),
+            scan: scan_index(assignments),
             tasks: tasks.map(|task| (task.id.clone(), progress(&task.id))).collect(),
         }
     }
 }
 
-fn scan_index(items: &Assignments) -> u64 {
-    items.volume_scans.values().next().map_or(0, |scan| scan.index)
+fn scan_index(assignments: &Assignments) -> u64 {
+    assignments
+        .volume_scans
+        .values()
+        .next()
+        .map_or(0, |scan| scan.index)
 }
 
 async fn report_loop(
@@ -93,7 +98,7 @@ async fn report_loop(
         let trigger = Trigger::new(&current, &statuses.borrow_and_update());
         // Cached assignments may be out of date, so only assignments from the managers count.
         let delay = match current.complete {
-            true => report(host, &current.items, &mut sent)
+            true => report(host, &current.assignments, &mut sent)
                 .await
                 .unwrap_or_else(|error| {
                     tracing::debug!(error = error.text, "cannot report the node's volumes");
@@ -122,12 +127,12 @@ async fn report_loop(
 /// Scans the volumes, and sends a report unless the managers are up to date. Returns the time until the next scan.
 async fn report(
     host: &impl Host,
-    items: &Assignments,
+    assignments: &Assignments,
     sent: &mut ReportVolumes,
 ) -> Result<Duration, VolumeError> {
-    let report = host.scan(items).await?;
-    let mut states = items.volumes.values().zip(&report.statuses);
-    let is_recorded = report.scan == 0 && states.all(|(item, status)| item.state == status.state);
+    let report = host.scan(assignments).await?;
+    let mut states = assignments.volumes.values().zip(&report.statuses);
+    let is_recorded = report.scan == 0 && states.all(|(assignment, status)| assignment.state == status.state);
     if report != *sent || !is_recorded {
         host.send(report.clone()).await?;
         *sent = report;
@@ -149,36 +154,36 @@ struct Node {
 
 impl Node {
     /// Returns the volume's state. Also writes the marker for data that a move or a restore has installed. Starting a task would write it too, but there may be no task to start.
-    async fn state(&self, item: &VolumeAssignment) -> Result<VolumeState, VolumeError> {
-        let name = &item.expected.name;
+    async fn state(&self, assignment: &VolumeAssignment) -> Result<VolumeState, VolumeError> {
+        let name = &assignment.expected.name;
         let disk = match crate::local::verify::inspect(&self.store, name).await? {
             Ok(disk) => disk,
             Err(error) => {
-                if item.state() != VolumeState::Unreadable {
+                if assignment.state() != VolumeState::Unreadable {
                     tracing::warn!(volume = name, error = %chain(&error), "cannot read a volume");
                 }
                 return Ok(VolumeState::Unreadable);
             }
         };
-        if item.source() == VolumeSource::Existing && node::step(item, &disk) == Step::Mark {
-            match crate::local::verify::mark(&self.store, item.expected.clone()).await {
+        if assignment.source() == VolumeSource::Existing && node::step(assignment, &disk) == Step::Mark {
+            match crate::local::verify::mark(&self.store, assignment.expected.clone()).await {
                 Ok(()) => return Ok(VolumeState::InPlace),
                 Err(error) => tracing::warn!(volume = name, error = error.text, "cannot mark a volume"),
             }
         }
-        Ok(node::state(item, &disk))
+        Ok(node::state(assignment, &disk))
     }
 }
 
 #[async_trait]
 impl Host for Node {
-    async fn scan(&self, items: &Assignments) -> Result<ReportVolumes, VolumeError> {
+    async fn scan(&self, assignments: &Assignments) -> Result<ReportVolumes, VolumeError> {
         let mut statuses = Vec::new();
-        for item in items.volumes.values() {
+        for assignment in assignments.volumes.values() {
             statuses.push(VolumeStatus {
-                id: item.expected.id.clone(),
-                generation: item.expected.generation,
-                state: self.state(item).await? as i32,
+                id: assignment.expected.id.clone(),
+                generation: assignment.expected.generation,
+                state: self.state(assignment).await? as i32,
             });
         }
         let query_engine = async || self.store.engine.info().await.map(|info| info.data_root);
@@ -190,11 +195,11 @@ impl Host for Node {
                 tracing::warn!(error = %chain(&error), "cannot list the markers of volumes");
                 Vec::new()
             });
-        markers.sort_by_key(|marker| !items.volumes.contains_key(&marker.name));
+        markers.sort_by_key(|marker| !assignments.volumes.contains_key(&marker.name));
         markers.truncate(MAX_MARKERS);
         Ok(ReportVolumes {
             node_id: String::new(),
-            scan: scan_index(items),
+            scan: scan_index(assignments),
             statuses,
             markers,
         })

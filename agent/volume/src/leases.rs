@@ -57,16 +57,16 @@ impl supervisor::Host for Node<'_> {
         Ok(in_place(|| self.files.config())?)
     }
 
-    async fn update(&self, now: &DesiredState, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
-        update_config(self.context, &self.files, now, config).await
+    async fn update(&self, desired: &DesiredState, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
+        update_config(self.context, &self.files, desired, config).await
     }
 
     fn ensure_running(&self) -> Result<(), VolumeError> {
         start_watchdog(self.context, &self.files, &mut self.child.lock())
     }
 
-    async fn report(&self, now: &DesiredState) -> Result<(), VolumeError> {
-        report(self.context, &self.files, now).await
+    async fn report(&self, desired: &DesiredState) -> Result<(), VolumeError> {
+        report(self.context, &self.files, desired).await
     }
 }
 
@@ -84,22 +84,27 @@ async fn update_config(
     };
     if desired.complete {
         new.leases = BTreeMap::new();
-        for (id, item) in desired.items.leases.iter().filter(|(_, item)| !item.is_witness()) {
-            let item = LeaseAssignment {
+        for (id, assignment) in desired
+            .assignments
+            .leases
+            .iter()
+            .filter(|(_, assignment)| !assignment.is_witness())
+        {
+            let assignment = LeaseAssignment {
                 is_reported: false,
-                ..item.clone()
+                ..assignment.clone()
             };
             let same = old
                 .leases
                 .get(id)
-                .filter(|lease| lease.item.terms.volumes == item.terms.volumes);
+                .filter(|lease| lease.assignment.terms.volumes == assignment.terms.volumes);
             let dirs = match same {
-                Some(lease) => Some(lease.folders.clone()),
-                None => volume_dirs(&Store::new(context), &item).await?,
+                Some(lease) => Some(lease.dirs.clone()),
+                None => volume_dirs(&Store::new(context), &assignment).await?,
             };
             // New terms wait until all volumes exist, because the watchdog could not find their containers.
             let lease = dirs
-                .map(|dirs| LeaseConfig { item, folders: dirs })
+                .map(|dirs| LeaseConfig { assignment, dirs })
                 .or_else(|| old.leases.get(id).cloned());
             new.leases.extend(lease.map(|lease| (id.clone(), lease)));
         }
@@ -111,9 +116,12 @@ async fn update_config(
     Ok(())
 }
 
-async fn volume_dirs(store: &Store, item: &LeaseAssignment) -> Result<Option<Vec<PathBuf>>, VolumeError> {
+async fn volume_dirs(
+    store: &Store,
+    assignment: &LeaseAssignment,
+) -> Result<Option<Vec<PathBuf>>, VolumeError> {
     let mut dirs = Vec::new();
-    for volume in &item.terms.volumes {
+    for volume in &assignment.terms.volumes {
         dirs.push(store.find(volume).await?.map(|found| found.live));
     }
     Ok(dirs.into_iter().collect())
@@ -142,19 +150,19 @@ fn start_watchdog(
 /// Reports to the managers which epochs the watchdog has armed, and which leases the witnesses are not renewing.
 async fn report(context: &NodeContext, files: &Files, desired: &DesiredState) -> Result<(), VolumeError> {
     let (armed, state) = in_place(|| Ok::<_, VolumeError>((files.armed()?, files.state()?)))?;
-    for item in desired
-        .items
+    for assignment in desired
+        .assignments
         .leases
         .values()
-        .filter(|item| desired.complete && !item.is_witness() && !item.is_lost)
+        .filter(|assignment| desired.complete && !assignment.is_witness() && !assignment.is_lost)
     {
-        let id = item.terms.id.clone();
-        let epoch = item.terms.epoch;
+        let id = assignment.terms.id.clone();
+        let epoch = assignment.terms.epoch;
         let is_expiring = state.expiring.get(&id) == Some(&epoch);
         if is_expiring {
-            tracing::warn!(volumes = ?item.terms.volumes, "the witnesses do not answer, so the lease for automatic fail-over is given up");
+            tracing::warn!(volumes = ?assignment.terms.volumes, "the witnesses do not answer, so the lease for automatic fail-over is given up");
         }
-        if is_expiring || !item.is_reported && armed.get(&id) == Some(&epoch) {
+        if is_expiring || !assignment.is_reported && armed.get(&id) == Some(&epoch) {
             let report = ReportLease {
                 id,
                 epoch,

@@ -28,11 +28,16 @@ pub async fn run(context: NodeContext, listener: Listener) {
     let mut desired = context.desired.clone();
     let mut tasks = TaskSet::default();
     loop {
-        let now = desired.borrow_and_update().clone();
+        let current = desired.borrow_and_update().clone();
         // Cached assignments may show a phase that is long over, so only those from the managers count.
-        if now.complete {
-            tasks.sync(&now.items.moves, |item| {
-                run_move(Store::new(&context), context.clone(), listener.clone(), item)
+        if current.complete {
+            tasks.sync(&current.assignments.moves, |assignment| {
+                run_move(
+                    Store::new(&context),
+                    context.clone(),
+                    listener.clone(),
+                    assignment,
+                )
             });
         }
         if desired.changed().await.is_err() {
@@ -45,21 +50,21 @@ async fn run_move(
     store: Store,
     context: NodeContext,
     listener: Listener,
-    item: watch::Receiver<MoveAssignment>,
+    assignment: watch::Receiver<MoveAssignment>,
 ) {
     let MoveAssignment {
         id,
         is_source,
         volumes,
         ..
-    } = item.borrow().clone();
+    } = assignment.borrow().clone();
     tracing::info!(id, is_source, ?volumes, "taking part in a move of volumes");
     let status = watch::Sender::new(MoveStatus::default());
-    let host = Host::new(store, context.clone(), listener, item.clone());
+    let host = Host::new(store, context.clone(), listener, assignment.clone());
     let work = async {
         match is_source {
-            true => source::run(&host, item, &status).await,
-            false => target::run(&host, item, &status).await,
+            true => source::run(&host, assignment, &status).await,
+            false => target::run(&host, assignment, &status).await,
         }
     };
     let send = |status: MoveStatus| {

@@ -51,21 +51,21 @@ pub async fn run(context: NodeContext, listener: Listener) {
     let decide = |manager| run_planner(manager, context.clock.clone());
     let leading = run_while_leader(&context.node_id, context.manager.clone(), decide);
     let standby_store = &StandbyStore::new(Store::new(&context), context.cluster_id.clone());
-    let start = |generation, item| {
+    let start = |generation, assignment| {
         run_replication(
             context.clone(),
             listener.clone(),
             standby_store.clone(),
             generation,
-            item,
+            assignment,
         )
     };
-    let sweep = |items: Arc<Assignments>, dropped| async move {
+    let sweep = |assignments: Arc<Assignments>, dropped| async move {
         standby_store
             .sweep(
-                |id| items.replications.contains_key(id),
+                |id| assignments.replications.contains_key(id),
                 &dropped,
-                generation_of(&items),
+                generation_of(&assignments),
             )
             .await
     };
@@ -87,8 +87,8 @@ async fn run_planner(manager: Arc<Manager>, clock: Clock) {
     }
 }
 
-fn generation_of(items: &Assignments) -> u64 {
-    items.swarm.as_ref().map_or(0, |swarm| swarm.generation)
+fn generation_of(assignments: &Assignments) -> u64 {
+    assignments.swarm.as_ref().map_or(0, |swarm| swarm.generation)
 }
 
 /// Runs `start` for each replication, passing the swarm's generation. Runs `sweep` periodically and whenever the managers drop replications, passing the dropped ids.
@@ -109,8 +109,10 @@ async fn reconcile<C, S>(
         // Cached assignments may name a standby that took over long ago, so only assignments from the
         // managers count.
         if current.complete {
-            let new = generation_of(&current.items);
-            let gone = tasks.sync(&current.items.replications, |item| start(new, item));
+            let new = generation_of(&current.assignments);
+            let gone = tasks.sync(&current.assignments.replications, |assignment| {
+                start(new, assignment)
+            });
             // If the managers were restored from a backup, a missing replication does not count as dropped.
             let gone = if generation.replace(new) == Some(new) {
                 gone
@@ -120,7 +122,7 @@ async fn reconcile<C, S>(
             if !gone.is_empty() || sweep_at <= Instant::now() {
                 dropped.extend(gone);
                 sweep_at = Instant::now() + SWEEP_INTERVAL;
-                match sweep(current.items.clone(), dropped.clone()).await {
+                match sweep(current.assignments.clone(), dropped.clone()).await {
                     Ok(()) => dropped.clear(),
                     Err(error) => {
                         tracing::warn!(error = error.text, "cannot remove an old copy of volumes");
@@ -141,7 +143,7 @@ async fn run_replication(
     listener: Listener,
     standby_store: StandbyStore,
     generation: u64,
-    item: watch::Receiver<ReplicationAssignment>,
+    assignment: watch::Receiver<ReplicationAssignment>,
 ) {
     let ReplicationAssignment {
         id,
@@ -149,7 +151,7 @@ async fn run_replication(
         volumes,
         peer,
         ..
-    } = item.borrow().clone();
+    } = assignment.borrow().clone();
     tracing::info!(
         id,
         is_source,
@@ -160,8 +162,15 @@ async fn run_replication(
     let status = watch::Sender::new(ReplicationStatus::default());
     let work = async {
         match is_source {
-            true => source::run(&RoundRunner::new(&context, item.clone()), item, &status).await,
-            false => standby::run(&standby_store, &listener, item, generation, &status).await,
+            true => {
+                source::run(
+                    &RoundRunner::new(&context, assignment.clone()),
+                    assignment,
+                    &status,
+                )
+                .await
+            }
+            false => standby::run(&standby_store, &listener, assignment, generation, &status).await,
         }
     };
     let send = |mut status: ReplicationStatus| {

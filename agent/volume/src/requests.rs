@@ -137,7 +137,7 @@ pub struct JobRow {
 ///
 /// # Errors
 /// Fails if the request is invalid or cannot be carried out. The error's text is meant for users.
-pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> anyhow::Result<Value> {
+pub async fn handle_request(manager: &Manager, local_node_id: &str, request: Value) -> anyhow::Result<Value> {
     // Discard the parser's error, because it could quote a secret.
     let request =
         serde_json::from_value(request).map_err(|_| anyhow!("the agent does not understand the request"))?;
@@ -185,14 +185,14 @@ pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> 
         Request::ConfirmPassword(password) => {
             // An earlier password is as good as the newest one, but only the repository can check it.
             if digest(&password) != repository()?.unconfirmed_password {
-                let item = &repository()?.config;
+                let repository_config = &repository()?.config;
                 ensure!(
-                    work::<bool>(item, Work::Exists).await?,
+                    work::<bool>(repository_config, Work::Exists).await?,
                     "this node finds no repository in {}",
-                    item.location
+                    repository_config.location
                 );
                 work::<Value>(
-                    item,
+                    repository_config,
                     Work::Connect {
                         password: Some(password),
                     },
@@ -215,7 +215,7 @@ pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> 
             recovery_point,
         } => {
             let id = object_id(rand::random());
-            let node_id = node_id.unwrap_or_else(|| own_id.to_string());
+            let node_id = node_id.unwrap_or_else(|| local_node_id.to_string());
             let job = VolumeJob {
                 id: id.clone(),
                 kind,

@@ -13,20 +13,20 @@ impl<T: Clone + PartialEq> TaskSet<T> {
     /// Starts, updates and drops tasks so that they match the assignments. Returns the keys of the assignments that are gone.
     pub fn sync<F>(
         &mut self,
-        items: &BTreeMap<String, T>,
+        assignments: &BTreeMap<String, T>,
         start: impl Fn(watch::Receiver<T>) -> F,
     ) -> Vec<String>
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let gone = self.0.extract_if(.., |key, _| !items.contains_key(key));
+        let gone = self.0.extract_if(.., |key, _| !assignments.contains_key(key));
         let gone = gone.map(|(key, _)| key).collect();
-        for (key, item) in items {
+        for (key, assignment) in assignments {
             let (channel, _) = self.0.entry(key.clone()).or_insert_with(|| {
-                let (channel, item) = watch::channel(item.clone());
-                (channel, AbortOnDropHandle::new(tokio::spawn(start(item))))
+                let (channel, assignment) = watch::channel(assignment.clone());
+                (channel, AbortOnDropHandle::new(tokio::spawn(start(assignment))))
             });
-            publish(channel, item.clone());
+            publish(channel, assignment.clone());
         }
         gone
     }

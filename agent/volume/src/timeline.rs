@@ -82,6 +82,6 @@ impl Drop for RecordOnDrop {
 pub fn assign(desired: &watch::Sender<DesiredState>, change: impl FnOnce(&mut Assignments)) {
     desired.send_modify(|desired| {
         desired.complete = true;
-        change(Arc::make_mut(&mut desired.items));
+        change(Arc::make_mut(&mut desired.assignments));
     });
 }

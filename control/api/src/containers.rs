@@ -24,7 +24,7 @@ use crate::io::engine::read_json_response;
 use crate::overlays::{find_overlay, known_networks};
 use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
 use crate::remote::{self, Caller, Location};
-use crate::response::{ApiResult, api_error, bad_request, json as json_answer, look_up, read_bytes};
+use crate::response::{ApiResult, api_error, bad_request, json as json_response, lookup, read_bytes};
 use crate::{Api, labels};
 use rewrite::forward_and_rewrite;
 
@@ -186,9 +186,9 @@ async fn create_attached(
     }
     let mut deferred = Vec::new();
     if is_old {
-        let mut kept: Vec<&str> = vec![&mode];
-        kept.extend(mode_attachments.map(|attachment| attachment.name.as_str()));
-        deferred = container::split_endpoints(&mut body, &kept);
+        let mut mode_names: Vec<&str> = vec![&mode];
+        mode_names.extend(mode_attachments.map(|attachment| attachment.name.as_str()));
+        deferred = container::split_endpoints(&mut body, &mode_names);
     }
     let response = proxy_with_body(api, call, body.to_string().into_bytes()).await?;
     if (attachments.is_empty() && deferred.is_empty()) || response.status() != StatusCode::CREATED {
@@ -206,7 +206,7 @@ async fn create_attached(
         }
         return Err(error);
     }
-    json_answer(StatusCode::CREATED, &created)
+    json_response(StatusCode::CREATED, &created)
 }
 
 /// Connects a new container to the networks that an old Engine did not accept at creation, and reports to the
@@ -264,7 +264,7 @@ pub async fn resolve_overlay(api: &Api, reference: &str) -> Result<Option<String
     }
     match membership {
         Membership::Manager(_, manager) => {
-            let found = look_up(&manager, |state| find::network(state, reference)).await;
+            let found = lookup(&manager, |state| find::network(state, reference)).await;
             Ok(found.ok().map(|(_, network)| network.id.clone()))
         }
         _ => Ok(Some(reference.to_string())),
@@ -279,8 +279,8 @@ pub async fn attach(
     names: &[String],
 ) -> Result<Option<NewAttachment>, ApiError> {
     let display_name = {
-        let known = known_networks(api.daemon.as_ref());
-        let overlay = known.find_exact(&endpoint.network);
+        let local_networks = known_networks(api.daemon.as_ref());
+        let overlay = local_networks.find_exact(&endpoint.network);
         let name = overlay.map_or(endpoint.network.clone(), |overlay| overlay.name.clone());
         if overlay.is_some_and(|overlay| !overlay.attachable) {
             return Err(api_error(
@@ -292,8 +292,8 @@ pub async fn attach(
         }
         name
     };
-    let mut all = names.to_vec();
-    all.extend(
+    let mut all_names = names.to_vec();
+    all_names.extend(
         endpoint
             .aliases
             .iter()
@@ -304,7 +304,7 @@ pub async fn attach(
         .daemon
         .attach(
             &endpoint.network,
-            all,
+            all_names,
             endpoint.links.clone(),
             &endpoint.addresses,
         )
@@ -340,8 +340,8 @@ async fn release_attachment(api: &Api, attachment: &str) {
 
 /// Whether a container is attached to an overlay already.
 pub fn is_attached(api: &Api, container_id: &str, network_id: &str) -> bool {
-    let items = api.daemon.assignments();
-    let mut attachments = items.attachments.values();
+    let assignments = api.daemon.assignments();
+    let mut attachments = assignments.attachments.values();
     attachments.any(|attachment| {
         attachment.container_id == container_id && attachment.network.network_id == network_id
     })

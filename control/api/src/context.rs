@@ -19,7 +19,7 @@ pub struct Api {
     pub engine: Engine,
     pub events: EventLog,
     pub execs: Execs,
-    pub measures: UsageCache,
+    pub usage_cache: UsageCache,
     pub watch: Watch,
     pub shutdown: CancellationToken,
 }

@@ -14,7 +14,7 @@ use skep_orchestrator::state::ClusterState;
 use crate::Api;
 use crate::core::find;
 use crate::events::now;
-use crate::response::{ApiResult, api_error, bad_request, look_up, ok, read_skep_json, require_manager};
+use crate::response::{ApiResult, api_error, bad_request, lookup, ok, read_skep_json, require_manager};
 use crate::swarm::set_labels;
 
 const NO_SCHEDULE: &str = "it has no schedule: give it the label skep.cron.schedule";
@@ -83,12 +83,12 @@ fn run_json(run: &Run, settings: Option<&Settings>) -> CronRun {
 pub async fn history(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     manager.barrier().await?;
-    let (state, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let (state, service) = lookup(&manager, |state| find::service(state, reference)).await?;
     let status = service.cron.as_ref().ok_or_else(|| bad_request(NO_SCHEDULE))?;
     let settings = settings(&swarm_labels(&state), &service.spec.labels).ok();
     let runs = status.runs.iter().rev();
     ok(&runs
-        .map(|one| run_json(one, settings.as_ref()))
+        .map(|run| run_json(run, settings.as_ref()))
         .collect::<Vec<_>>())
 }
 
@@ -96,7 +96,7 @@ pub async fn history(api: &Api, reference: &str) -> ApiResult {
 pub async fn start(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let StartRun { replace } = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
-    let (state, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let (state, service) = lookup(&manager, |state| find::service(state, reference)).await?;
     if service.cron.is_none() {
         return Err(bad_request(NO_SCHEDULE));
     }
@@ -123,8 +123,8 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> ApiResult {
 /// `POST /skep/cron`. Responds like `GET`.
 pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
     let request: CronConfig = read_skep_json(body).await?;
-    let adopts = request.reads_swarm_cronjob.then(|| "on".to_string());
-    let mut labels = vec![(SWARM_CRONJOB_LABEL, adopts)];
+    let cronjob_label = request.reads_swarm_cronjob.then(|| "on".to_string());
+    let mut labels = vec![(SWARM_CRONJOB_LABEL, cronjob_label)];
     if let Some(zone) = request.timezone {
         find_zone(&zone).map_err(bad_request)?;
         labels.push((TIMEZONE_LABEL, Some(zone)));

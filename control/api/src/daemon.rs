@@ -126,7 +126,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
     /// Waits until no init, join, leave or unlock is in progress on this node.
     async fn wait_idle(&self);
     /// Waits until this node's manager differs from `current`, and returns the new one, if any.
-    async fn wait_manager_change(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
+    async fn wait_manager_change(&self, current: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
     /// Whether this worker has retained its store from when it was a manager, and could resume from it.
     fn has_retained_store(&self) -> bool;
     /// Creates a swarm, and returns this node's id.

@@ -42,8 +42,8 @@ pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
 async fn create_certificate(manager: &Manager, state: &ClusterState) -> Result<(), ApiError> {
     let managers = state.nodes.values().filter(|node| node.raft_id != 0);
     let names = managers.flat_map(|node| [node_name(node).to_string(), node.address.clone()]);
-    let own = ["localhost", "127.0.0.1", "::1"].map(String::from);
-    let pem = dashboard_cert::certificate(own.into_iter().chain(names)).map_err(|error| {
+    let loopback_names = ["localhost", "127.0.0.1", "::1"].map(String::from);
+    let pem = dashboard_cert::certificate(loopback_names.into_iter().chain(names)).map_err(|error| {
         let text = format!("make the certificate of the dashboard: {error}");
         api_error(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;

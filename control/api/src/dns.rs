@@ -46,9 +46,9 @@ async fn list(api: &Api) -> ApiResult {
     ok(&ZoneList { zones, nodes })
 }
 
-fn row((node, answering): (&Node, Result<ZoneServerStatus, String>)) -> ZoneServer {
-    let (addresses, problems) = match answering {
-        Ok(answering) => (answering.addresses, answering.obstacles),
+fn row((node, status): (&Node, Result<ZoneServerStatus, String>)) -> ZoneServer {
+    let (addresses, problems) = match status {
+        Ok(status) => (status.addresses, status.obstacles),
         Err(error) => (Vec::new(), vec![error]),
     };
     ZoneServer {
@@ -68,10 +68,10 @@ async fn add(api: &Api, body: Incoming) -> ApiResult {
     }
     let mut taken = Vec::new();
     let mut unreachable = Vec::new();
-    for (node, answering) in query_all_nodes(api, &state).await {
+    for (node, status) in query_all_nodes(api, &state).await {
         let name = node_name(node);
-        match answering {
-            Ok(answering) => taken.extend(answering.obstacles.iter().map(|text| format!("{name}: {text}"))),
+        match status {
+            Ok(status) => taken.extend(status.obstacles.iter().map(|text| format!("{name}: {text}"))),
             Err(error) => unreachable.push(format!("{name}: {error}")),
         }
     }
@@ -112,14 +112,14 @@ async fn query_all_nodes<'a>(
         (&**node, result)
     });
     let mut results = join_all(queries).await;
-    results.sort_by(|(one, _), (other, _)| node_name(one).cmp(node_name(other)));
+    results.sort_by(|(a, _), (b, _)| node_name(a).cmp(node_name(b)));
     results
 }
 
 async fn query_node(api: &Api, node_id: &str) -> Result<ZoneServerStatus, String> {
     if api.manager_id() == node_id {
-        let own = api.daemon.dns_status().await;
-        return own.ok_or_else(|| "its network is not up".to_string());
+        let status = api.daemon.dns_status().await;
+        return status.ok_or_else(|| "its network is not up".to_string());
     }
     let path = format!("/skep/{STATUS_ENDPOINT}");
     let response = remote::get(api, node_id, &path).await;

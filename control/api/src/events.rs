@@ -59,15 +59,15 @@ pub async fn watch(api: Arc<Api>) {
     let work = async {
         let mut manager = None;
         loop {
-            let other = api.daemon.wait_manager_change(manager.as_ref());
-            let now = match &manager {
+            let manager_change = api.daemon.wait_manager_change(manager.as_ref());
+            let next_manager = match &manager {
                 Some(manager) => tokio::select! {
-                    now = other => now,
+                    next_manager = manager_change => next_manager,
                     never = watch_manager(&api, manager) => match never {},
                 },
-                None => other.await,
+                None => manager_change.await,
             };
-            manager = now;
+            manager = next_manager;
         }
     };
     tokio::select! {

@@ -3,7 +3,7 @@
 
 use skep_model::Task;
 use skep_orchestrator::explain;
-use skep_orchestrator::state::{ClusterState, is_wanted};
+use skep_orchestrator::state::{ClusterState, should_run};
 
 use crate::Api;
 use crate::core::find;
@@ -33,5 +33,5 @@ fn task_in_slot<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Task
     let slot: u64 = slot.parse().ok()?;
     let tasks = state.tasks.values().map(|task| &**task);
     let tasks = tasks.filter(|task| task.service.name == name && task.slot == slot && !task.preassigned);
-    tasks.max_by_key(|task| (is_wanted(task), task.meta.created_at))
+    tasks.max_by_key(|task| (should_run(task), task.meta.created_at))
 }

@@ -17,12 +17,12 @@ pub async fn show(api: &Api) -> ApiResult {
 }
 
 fn gateway_json(state: &ClusterState) -> Value {
-    let items = routes(state);
+    let assignments = routes(state);
     let mut tasks: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
     for task in state.tasks.values().filter(|task| serves(state, task)) {
         tasks.entry(&task.service_id).or_default().push(task);
     }
-    let services = items.exposed.values();
+    let services = assignments.exposed.values();
     let services = services.map(|service| {
         service_json(
             service,
@@ -30,7 +30,7 @@ fn gateway_json(state: &ClusterState) -> Value {
         )
     });
     let services: Vec<Value> = services.collect();
-    let gateway = items.gateways.into_values().next();
+    let gateway = assignments.gateways.into_values().next();
     let is_on = gateway.is_some();
     let gateway = gateway.unwrap_or_default();
     let saved = state
@@ -56,7 +56,7 @@ fn service_json(service: &ExposedServiceAssignment, tasks: &[&Task]) -> Value {
     let on_host = service.on_host.iter().flat_map(|on_host| &on_host.tasks);
     let on_host =
         on_host.map(|task| json!({"task_id": task.task_id, "address": task.address.ip().to_string()}));
-    let obstacle = match &service.on_host {
+    let error = match &service.on_host {
         Some(on_host) => on_host.error.clone(),
         None if service.network_id.is_empty() => no_network_error(&service.name),
         None => String::new(),
@@ -70,7 +70,7 @@ fn service_json(service: &ExposedServiceAssignment, tasks: &[&Task]) -> Value {
         "bound_middlewares": service.bound_middlewares,
         "bound_load_balancers": service.bound_load_balancers,
         "tasks": on_overlay.chain(on_host).collect::<Vec<_>>(),
-        "obstacle": obstacle,
+        "obstacle": error,
     })
 }
 

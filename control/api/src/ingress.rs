@@ -20,7 +20,7 @@ use crate::Api;
 use crate::core::dto::floating_ip::addresses;
 use crate::core::find;
 use crate::response::{
-    ApiResult, bad_request, empty, json as json_answer, look_up, ok, read_skep_json, require_manager,
+    ApiResult, bad_request, empty, json as json_response, lookup, ok, read_skep_json, require_manager,
 };
 use crate::swarm::set_label;
 
@@ -48,12 +48,12 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
     };
     let applied = manager.propose(Change::CreateFloatingIp(create)).await?;
     let address = applied.address.map(|address| address.to_string());
-    json_answer(StatusCode::CREATED, &AddressAdded { id, address })
+    json_response(StatusCode::CREATED, &AddressAdded { id, address })
 }
 
 pub async fn remove(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, address) = look_up(&manager, |state| find::floating_ip(state, reference)).await?;
+    let (_, address) = lookup(&manager, |state| find::floating_ip(state, reference)).await?;
     let id = address.id.clone();
     let remove = Change::RemoveFloatingIp(RemoveFloatingIp { id });
     manager.propose(remove).await?;
@@ -63,8 +63,8 @@ pub async fn remove(api: &Api, reference: &str) -> ApiResult {
 pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let target: MoveAddress = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
-    let (_, address) = look_up(&manager, |state| find::floating_ip(state, reference)).await?;
-    let (_, node) = look_up(&manager, |state| find::node(state, &target.node)).await?;
+    let (_, address) = lookup(&manager, |state| find::floating_ip(state, reference)).await?;
+    let (_, node) = lookup(&manager, |state| find::node(state, &target.node)).await?;
     let change = MoveFloatingIp {
         id: address.id.clone(),
         node_id: node.id.clone(),
@@ -82,9 +82,9 @@ pub async fn allowed(api: &Api) -> ApiResult {
     let default = allow_list::default_networks(&state);
     let services = allow_list::service_overrides(&state)
         .into_iter()
-        .map(|own| ServiceAllowList {
-            service: own.service.to_string(),
-            allow: format_networks(&own.networks),
+        .map(|entry| ServiceAllowList {
+            service: entry.service.to_string(),
+            allow: format_networks(&entry.networks),
         });
     ok(&AllowLists {
         allow: format_networks(&default),

@@ -16,7 +16,7 @@ use crate::Api;
 use crate::core::dto::format_time;
 use crate::daemon::ApiError;
 use crate::response::{
-    ApiResult, bad_request, empty, json as json_answer, ok, read_skep_json, require_manager,
+    ApiResult, bad_request, empty, json as json_response, ok, read_skep_json, require_manager,
 };
 
 fn parse_role(text: &str) -> Result<Role, ApiError> {
@@ -84,7 +84,7 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
     manager
         .propose(Change::CreateJoinToken(CreateJoinToken { token: record }))
         .await?;
-    json_answer(StatusCode::CREATED, &response)
+    json_response(StatusCode::CREATED, &response)
 }
 
 pub async fn remove(api: &Api, id: &str) -> ApiResult {

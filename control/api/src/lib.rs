@@ -111,7 +111,7 @@ pub async fn serve(
         engine: Engine::new(engine_socket),
         events: EventLog::new(),
         execs: Execs::default(),
-        measures: UsageCache::default(),
+        usage_cache: UsageCache::default(),
         watch: Watch::default(),
         shutdown: shutdown.clone(),
     });
@@ -128,8 +128,8 @@ pub async fn serve(
     loop {
         tokio::select! {
             () = shutdown.cancelled() => break,
-            Some(InboundTunnel { stream: line, request: order }) = tunnels.recv() => {
-                tasks.spawn(serve_connection(Arc::clone(&api), line, Caller::Manager(Arc::new(order))));
+            Some(InboundTunnel { stream: tunnel_stream, request: tunnel_request }) = tunnels.recv() => {
+                tasks.spawn(serve_connection(Arc::clone(&api), tunnel_stream, Caller::Manager(Arc::new(tunnel_request))));
             }
             stream = next_connection(&listener) => spawn_connection(stream, false),
             stream = next_connection(&relay) => spawn_connection(stream, true),

@@ -20,7 +20,7 @@ use crate::core::query::Query;
 use crate::core::time::parse_timestamp;
 use crate::core::version::ApiVersion;
 use crate::daemon::{ApiError, Membership};
-use crate::response::{ApiResult, bad_request, channel_body, look_up, require_manager, with_content_type};
+use crate::response::{ApiResult, bad_request, channel_body, lookup, require_manager, with_content_type};
 use collector::{LogCollector, Selector};
 use follow::{Stopped, follow_all};
 
@@ -40,7 +40,7 @@ pub async fn service(
 ) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     validate_query(query)?;
-    let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let (_, service) = lookup(&manager, |state| find::service(state, reference)).await?;
     let tty = service.spec.task.container.tty;
     stream(api, Selector::Service(service.id.clone()), tty, version, query)
 }
@@ -48,7 +48,7 @@ pub async fn service(
 pub async fn task(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     validate_query(query)?;
-    let (_, task) = look_up(&manager, |state| find::task(state, reference)).await?;
+    let (_, task) = lookup(&manager, |state| find::task(state, reference)).await?;
     let tty = task.spec.container.tty;
     stream(api, Selector::Task(task.id.clone()), tty, version, query)
 }

@@ -32,8 +32,8 @@ use crate::overlays::{
 };
 use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response, take_body};
 use crate::response::{
-    ApiResult, api_error, bad_request, empty, filters, json as json_answer, not_implemented, ok, parse_json,
-    require_manager, rpc_error,
+    ApiResult, api_error, bad_request, empty, filters, json as json_response, not_implemented, ok,
+    parse_json, require_manager, rpc_error,
 };
 use crate::{Api, labels};
 
@@ -72,10 +72,10 @@ async fn list(api: &Api, call: ApiRequest, query: &Query) -> ApiResult {
             .is_none_or(|id| local_networks.swarm_id(id).is_none())
     });
     let used = used_networks(api);
-    let ours = local_networks
+    let overlays = local_networks
         .overlays()
         .filter(|overlay| matches_filters(overlay, &filters, &used));
-    networks.extend(ours.map(|overlay| shown(overlay, None)));
+    networks.extend(overlays.map(|overlay| shown(overlay, None)));
     ok(&networks)
 }
 
@@ -83,11 +83,11 @@ fn matches_filters(overlay: &NetworkAssignment, filters: &Filters, used: &dyn Fn
     filters.matches_exact("driver", driver_name(overlay))
         && filters.matches_exact("scope", "swarm")
         && filters.matches_exact("type", "custom")
-        && filters.matches_any("id", |part| overlay.network_id.contains(part))
-        && filters.matches_any("name", |part| overlay.name.contains(part))
+        && filters.matches_any("id", |substring| overlay.network_id.contains(substring))
+        && filters.matches_any("name", |substring| overlay.name.contains(substring))
         && filters.matches_labels("label", &overlay.labels)
-        && filters.matches_any("dangling", |wanted| {
-            matches!(wanted, "true" | "1") != used(&overlay.network_id)
+        && filters.matches_any("dangling", |value| {
+            matches!(value, "true" | "1") != used(&overlay.network_id)
         })
 }
 
@@ -146,7 +146,7 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
             spec: request,
         }))
         .await?;
-    json_answer(StatusCode::CREATED, &json!({"Id": id, "Warning": ""}))
+    json_response(StatusCode::CREATED, &json!({"Id": id, "Warning": ""}))
 }
 
 /// Creates a network on this node's Engine.

@@ -14,7 +14,7 @@ use crate::Api;
 use crate::core::find;
 use crate::core::local_networks::LocalNetworks;
 use crate::daemon::{ApiError, Membership, NodeDaemon};
-use crate::response::{api_error, bad_request, look_up, require_manager};
+use crate::response::{api_error, bad_request, lookup, require_manager};
 
 /// Docker's error for the scope `swarm` on a node that is not in a swarm.
 pub(super) const NO_SWARM_MESSAGE: &str = "cannot create a swarm scoped network when swarm is not active";
@@ -57,7 +57,7 @@ pub(super) async fn find_overlay_by_prefix(
         .collect();
     match found.as_slice() {
         [] => {}
-        [one] => return Ok(Some(one.clone())),
+        [overlay] => return Ok(Some(overlay.clone())),
         many => {
             return Err(bad_request(format!(
                 "network {reference} is ambiguous ({} matches found)",
@@ -68,7 +68,7 @@ pub(super) async fn find_overlay_by_prefix(
     let Membership::Manager(_, manager) = api.daemon.membership() else {
         return Ok(None);
     };
-    let found = look_up(&manager, |state| find::network(state, reference)).await;
+    let found = lookup(&manager, |state| find::network(state, reference)).await;
     Ok(found
         .ok()
         .map(|(state, network)| network_assignment(&state, &network)))

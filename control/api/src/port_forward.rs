@@ -26,13 +26,13 @@ pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: ApiReque
         return open_local(api, reference, port, call).await;
     }
     let (_, state) = api.fresh_state().await?;
-    let own_id = api.manager_id();
-    let task =
-        forward_target(&state, reference, &own_id).map_err(|text| api_error(StatusCode::NOT_FOUND, text))?;
+    let local_node_id = api.manager_id();
+    let task = forward_target(&state, reference, &local_node_id)
+        .map_err(|text| api_error(StatusCode::NOT_FOUND, text))?;
     let node = state.nodes.get(&task.node_id);
     let node = node.map_or(task.node_id.as_str(), |node| node_name(node));
     let description = format!("{} on node {node}", task_name(task));
-    let mut response = if task.node_id == own_id {
+    let mut response = if task.node_id == local_node_id {
         let response = open_local(api, task_container_id(task), port, call).await;
         response.map_err(|error| api_error(StatusCode::BAD_GATEWAY, format!("{description}: {error}")))?
     } else {

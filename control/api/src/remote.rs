@@ -320,7 +320,7 @@ pub fn caller_uid(call: &ApiRequest) -> Option<u32> {
     match call.request.extensions().get()? {
         Caller::Client(client) => client.as_ref().map(UCred::uid),
         Caller::Relayed(uid) => Some(*uid),
-        Caller::Manager(order) => order.uid,
+        Caller::Manager(tunnel) => tunnel.uid,
     }
 }
 
@@ -329,8 +329,8 @@ pub(super) fn local_node_name(api: &Api, manager: &Manager) -> String {
         return String::new();
     };
     let state = manager.state().borrow().clone();
-    let own = state.nodes.get(&member.node_id);
-    own.map_or(member.node_id, |node| node_name(node).to_string())
+    let local_node = state.nodes.get(&member.node_id);
+    local_node.map_or(member.node_id, |node| node_name(node).to_string())
 }
 
 /// The command line of an exec request. Validation is left to the other node.

@@ -151,7 +151,7 @@ impl From<FindError> for ApiError {
 
 /// Looks up an object in the local state. On a miss, waits until this manager has caught up with the leader
 /// and retries once, because the object may have just been created through another manager.
-pub async fn look_up<T>(
+pub async fn lookup<T>(
     manager: &Manager,
     find: impl Fn(&ClusterState) -> Result<&Arc<T>, FindError>,
 ) -> Result<(Arc<ClusterState>, Arc<T>), ApiError> {
@@ -166,8 +166,8 @@ pub async fn look_up<T>(
 }
 
 /// Parses the filters of a list request. Rejects keys that are not in `allowed_keys`.
-pub fn filters(query: &Query, known: &[&str]) -> Result<Filters, ApiError> {
-    Filters::parse(query.get("filters"), known).map_err(|error| bad_request(error.to_string()))
+pub fn filters(query: &Query, allowed_keys: &[&str]) -> Result<Filters, ApiError> {
+    Filters::parse(query.get("filters"), allowed_keys).map_err(|error| bad_request(error.to_string()))
 }
 
 /// Parses the version index of an update. The error has Go's text, as in moby.

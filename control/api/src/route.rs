@@ -42,8 +42,8 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
     if !is_served_during_startup(&segments) {
         api.daemon.wait_started().await;
     }
-    if let Some(Caller::Manager(order)) = call.request.extensions().get().cloned() {
-        remote::check(api, &order, method.as_str(), &segments).await?;
+    if let Some(Caller::Manager(tunnel)) = call.request.extensions().get().cloned() {
+        remote::check(api, &tunnel, method.as_str(), &segments).await?;
     }
     match (method.as_str(), segments.as_slice()) {
         ("GET" | "HEAD", ["_ping"]) => system::ping(api, &method).await,
@@ -124,10 +124,10 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
 pub fn is_swarm_path(target: &str) -> bool {
     let path = version::split(target).map_or(target, |(_, path)| path);
     let first = path.split(['/', '?']).find(|segment| !segment.is_empty());
-    let ours = [
+    let swarm_prefixes = [
         "swarm", "nodes", "services", "tasks", "secrets", "configs", "skep",
     ];
-    first.is_some_and(|first| ours.contains(&first))
+    first.is_some_and(|first| swarm_prefixes.contains(&first))
 }
 
 /// Whether a request changes the swarm. Requests that only concern the Engine do not count, because the Engine must be able to cancel a pull or a build when the client disconnects.

@@ -15,8 +15,8 @@ use crate::core::version::ApiVersion;
 use crate::core::{find, unsupported};
 use crate::proxy::ApiRequest;
 use crate::response::{
-    ApiResult, api_error, bad_request, decode, empty, filters, json as json_answer, look_up, not_implemented,
-    ok, parse_value, read_bytes, read_json, require_manager,
+    ApiResult, api_error, bad_request, decode, empty, filters, json as json_response, lookup,
+    not_implemented, ok, parse_value, read_bytes, read_json, require_manager,
 };
 use crate::{Api, labels};
 
@@ -45,13 +45,13 @@ pub async fn handle(
 /// Lists secrets or configs. An object is listed if any id or name filter matches (swarmkit manager/controlapi/secret.go `ListSecrets`).
 fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let known: &[&str] = match kind {
+    let allowed_keys: &[&str] = match kind {
         PayloadKind::Secret => &["id", "name", "names", "label"],
         PayloadKind::Config => &["id", "name", "label"],
     };
-    let filters = filters(query, known)?;
+    let filters = filters(query, allowed_keys)?;
     let has_prefix =
-        |key: &str, actual: &str| filters.get(key).iter().any(|wanted| actual.starts_with(wanted));
+        |key: &str, actual: &str| filters.get(key).iter().any(|prefix| actual.starts_with(prefix));
     let is_unfiltered = ["id", "name", "names"]
         .iter()
         .all(|key| filters.get(key).is_empty());
@@ -70,7 +70,7 @@ fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
 
 async fn inspect(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
+    let (_, payload) = lookup(&manager, |state| find::payload(state, kind, reference)).await?;
     ok(&payload_dto(kind, &payload))
 }
 
@@ -104,7 +104,7 @@ async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut b
         spec,
     };
     manager.propose(Change::CreatePayload(change)).await?;
-    json_answer(StatusCode::CREATED, &json!({"ID": id}))
+    json_response(StatusCode::CREATED, &json!({"ID": id}))
 }
 
 async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, query: &Query) -> ApiResult {
@@ -112,7 +112,7 @@ async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, q
     let version = query.get("version").parse();
     let version = version.map_err(|_| bad_request(format!("invalid {} version", kind.as_str())))?;
     let manager = require_manager(api.daemon.membership())?;
-    let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
+    let (_, payload) = lookup(&manager, |state| find::payload(state, kind, reference)).await?;
     labels::check(api, scope(kind), &spec.labels, Some(&payload.spec.labels))?;
     let change = UpdatePayload {
         kind: kind.into(),
@@ -126,7 +126,7 @@ async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, q
 
 async fn remove(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
+    let (_, payload) = lookup(&manager, |state| find::payload(state, kind, reference)).await?;
     let change = RemovePayload {
         kind: kind.into(),
         id: payload.id.clone(),

@@ -23,8 +23,8 @@ use crate::core::version::ApiVersion;
 use crate::core::{find, image, names, unsupported, version_gate};
 use crate::daemon::ApiError;
 use crate::response::{
-    ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_answer, json_array,
-    look_up, not_implemented, ok, parse_value, read_bytes, require_manager, rpc_error, version_index,
+    ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_response, json_array,
+    lookup, not_implemented, ok, parse_value, read_bytes, require_manager, rpc_error, version_index,
 };
 use crate::{Api, labels};
 
@@ -55,7 +55,7 @@ pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> ApiResult 
 pub async fn inspect(api: &Api, reference: &str, query: &Query) -> ApiResult {
     let with_defaults = bool_value(query, "insertDefaults")?;
     let manager = require_manager(api.daemon.membership())?;
-    let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let (_, service) = lookup(&manager, |state| find::service(state, reference)).await?;
     let mut dto = ServiceDto::from(service.as_ref());
     if with_defaults {
         defaults::insert(dto.spec.to_mut());
@@ -115,7 +115,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
     manager
         .propose(Change::CreateService(CreateService { id, spec }))
         .await?;
-    json_answer(StatusCode::CREATED, &response)
+    json_response(StatusCode::CREATED, &response)
 }
 
 pub async fn update(
@@ -134,7 +134,7 @@ pub async fn update(
         other => return Err(bad_request(format!("unrecognized rollback option {other}"))),
     };
     let manager = require_manager(api.daemon.membership())?;
-    let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let (_, service) = lookup(&manager, |state| find::service(state, reference)).await?;
     let mut spec = resolve_spec(api, &manager, spec).await?;
     if !rollback {
         labels::check_service(api, &spec, Some(&service.spec))?;
@@ -162,7 +162,7 @@ pub async fn update(
 
 pub async fn remove(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
+    let (_, service) = lookup(&manager, |state| find::service(state, reference)).await?;
     manager
         .propose(Change::RemoveService(RemoveService {
             id: service.id.clone(),
@@ -192,7 +192,7 @@ async fn resolve_spec(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Re
             target.target = network.id;
             continue;
         }
-        let network = match look_up(manager, |state| find::network(state, &target.target)).await {
+        let network = match lookup(manager, |state| find::network(state, &target.target)).await {
             Ok((_, network)) => network,
             Err(error) => {
                 target.target = resolve_predefined_network(api, &target.target, error).await?;

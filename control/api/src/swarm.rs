@@ -376,11 +376,13 @@ fn recent_restore_warning(restored: &RestoreInfo, now: Timestamp) -> Option<Stri
 /// Builds the `Swarm` section of `/info` (moby api/types/swarm/swarm.go Info).
 pub fn info(api: &Api) -> Value {
     let mut info = membership_info(api);
-    let own = api.daemon.warnings();
-    if !own.is_empty() {
-        let known = info["Warnings"].as_array().cloned().unwrap_or_default();
-        let own = own.into_iter().map(|text| json!(format!("WARNING: {text}")));
-        info["Warnings"] = known.into_iter().chain(own).collect();
+    let node_warnings = api.daemon.warnings();
+    if !node_warnings.is_empty() {
+        let existing = info["Warnings"].as_array().cloned().unwrap_or_default();
+        let node_warnings = node_warnings
+            .into_iter()
+            .map(|text| json!(format!("WARNING: {text}")));
+        info["Warnings"] = existing.into_iter().chain(node_warnings).collect();
     }
     info
 }
@@ -399,8 +401,8 @@ fn membership_info(api: &Api) -> Value {
             if let Some(reason) = manager.halted().borrow().clone() {
                 info["Error"] = json!(ControlError::Halted(reason).to_string());
             } else if manager.leader().borrow().is_none() {
-                let known = manager.notice();
-                let reason = known.unwrap_or_else(|| ControlError::NoLeader.to_string());
+                let notice = manager.notice();
+                let reason = notice.unwrap_or_else(|| ControlError::NoLeader.to_string());
                 info["Error"] = json!(rpc_error(Code::Unknown, &reason).message);
             }
             info["ControlAvailable"] = Value::Bool(true);
@@ -409,12 +411,12 @@ fn membership_info(api: &Api) -> Value {
             if let Some(cluster) = &state.cluster {
                 info["Cluster"] = json!(ClusterInfo::from(cluster.as_ref()));
             }
-            let two = (managers == 2).then(|| TWO_MANAGERS_WARNING.to_string());
+            let two_managers = (managers == 2).then(|| TWO_MANAGERS_WARNING.to_string());
             let restored = state.cluster.as_ref().and_then(|cluster| cluster.restored);
             let restored = restored.and_then(|restored| recent_restore_warning(&restored, now()));
             let split =
                 connectivity::is_split(&state).then(|| format!("WARNING: {}", connectivity::SPLIT_WARNING));
-            let warnings: Vec<String> = two.into_iter().chain(restored).chain(split).collect();
+            let warnings: Vec<String> = two_managers.into_iter().chain(restored).chain(split).collect();
             if !warnings.is_empty() {
                 info["Warnings"] = json!(warnings);
             }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::Api;
 use crate::core::version::{ApiVersion, MIN_VERSION, advertised};
 use crate::daemon::Membership;
-use crate::response::{ApiResult, full_body, json as json_answer, ok, with_content_type};
+use crate::response::{ApiResult, full_body, json as json_response, ok, with_content_type};
 
 /// How long `/_ping` waits for the Engine's first response. Swarm commands must work without the Engine.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -110,7 +110,7 @@ fn go_arch() -> &'static str {
 pub async fn info(api: &Api) -> ApiResult {
     let (status, mut info) = api.engine.get("/info").await?;
     if status != StatusCode::OK {
-        return json_answer(status, &info);
+        return json_response(status, &info);
     }
     info["Swarm"] = crate::swarm::info(api);
     // The CLI shows only the top-level warnings (moby daemon/server/router/system).

@@ -15,7 +15,7 @@ use crate::core::dto::task::{TaskDto, is_task_state, task_dto};
 use crate::core::find;
 use crate::core::query::Query;
 use crate::core::remote_access::task_container_id;
-use crate::response::{ApiResult, bad_request, filters, look_up, ok, require_manager};
+use crate::response::{ApiResult, bad_request, filters, lookup, ok, require_manager};
 
 const FILTERS: [&str; 8] = [
     "id",
@@ -92,11 +92,11 @@ pub async fn containers(api: &Api, query: &Query) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let wants_all = query.flag("all");
     let tasks = state.tasks.values().filter(|task| {
-        let is_wanted = wants_all || task.status.state() == TaskState::Running;
-        is_wanted && !task_container_id(task).is_empty()
+        let is_selected = wants_all || task.status.state() == TaskState::Running;
+        is_selected && !task_container_id(task).is_empty()
     });
     let mut rows: Vec<ContainerInfo> = tasks.map(|task| container_row(&state, task)).collect();
-    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    rows.sort_by(|a, b| a.name.cmp(&b.name));
     ok(&rows)
 }
 
@@ -120,7 +120,7 @@ fn container_row(state: &ClusterState, task: &Task) -> ContainerInfo {
 
 pub async fn inspect(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (state, task) = look_up(&manager, |state| find::task(state, reference)).await?;
+    let (state, task) = lookup(&manager, |state| find::task(state, reference)).await?;
     ok(&task_dto(&state, &task))
 }
 

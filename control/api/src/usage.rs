@@ -33,7 +33,7 @@ pub async fn show(api: &Api) -> ApiResult {
 /// Returns the usage of all nodes that respond. Concurrent callers share one result.
 pub async fn fetch_all(api: &Api) -> Result<UsageByNode, ApiError> {
     let manager = require_manager(api.daemon.membership())?;
-    let mut last = api.measures.last.lock().await;
+    let mut last = api.usage_cache.last.lock().await;
     if let Some((at, all)) = &*last
         && at.elapsed() < CACHE_TTL
     {
@@ -42,15 +42,15 @@ pub async fn fetch_all(api: &Api) -> Result<UsageByNode, ApiError> {
     let state = manager.state().borrow().clone();
     let ready = state.ready_nodes();
     let requests = ready.map(|node| async {
-        let measure = timeout(NODE_TIMEOUT, fetch_node(api, &node.id))
+        let usage = timeout(NODE_TIMEOUT, fetch_node(api, &node.id))
             .await
             .ok()
             .flatten()?;
-        Some((node.id.clone(), measure))
+        Some((node.id.clone(), usage))
     });
     let pending: Vec<_> = requests.collect();
     let found = stream::iter(pending).buffer_unordered(MAX_CONCURRENT_REQUESTS);
-    let all: UsageByNode = Arc::new(found.filter_map(|one| async { one }).collect().await);
+    let all: UsageByNode = Arc::new(found.filter_map(|entry| async { entry }).collect().await);
     *last = Some((Instant::now(), Arc::clone(&all)));
     Ok(all)
 }
@@ -59,7 +59,7 @@ async fn fetch_node(api: &Api, node_id: &str) -> Option<NodeUsageStats> {
     if api.manager_id() == node_id {
         return api.daemon.measure().await;
     }
-    let idle = api.measures.take_connection(node_id);
+    let idle = api.usage_cache.take_connection(node_id);
     let is_reused = idle.is_some();
     match fetch_remote(api, node_id, idle).await {
         // The node may have restarted since the last request.
@@ -96,7 +96,7 @@ async fn fetch_remote(
         None => connect(require_manager(api.daemon.membership())?.as_ref(), node_id).await?,
     };
     let response = get_on_connection(&mut connection, node_id, ENDPOINT).await?;
-    let measure = parse_json(&read_from_node(response.into_body(), ENDPOINT).await?)?;
-    api.measures.return_connection(node_id, connection);
-    Ok(measure)
+    let usage = parse_json(&read_from_node(response.into_body(), ENDPOINT).await?)?;
+    api.usage_cache.return_connection(node_id, connection);
+    Ok(usage)
 }

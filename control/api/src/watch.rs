@@ -242,16 +242,16 @@ async fn send_events(
     let mut seen = DashboardState::default();
     let work = async {
         loop {
-            let now = updates.borrow_and_update().clone();
-            let events = pending_events(&seen, &now, &viewer);
+            let current = updates.borrow_and_update().clone();
+            let events = pending_events(&seen, &current, &viewer);
             for event in events {
                 if !matches!(timeout(SEND_TIMEOUT, sender.send(event)).await, Ok(Ok(()))) {
                     return;
                 }
             }
             // Nothing is sent before the first snapshot.
-            if now.snapshot.is_some() {
-                seen = now;
+            if current.snapshot.is_some() {
+                seen = current;
             }
             if updates.changed().await.is_err() {
                 return;
@@ -265,8 +265,8 @@ async fn send_events(
     }
 }
 
-fn pending_events(seen: &DashboardState, now: &DashboardState, viewer: &Viewer) -> Vec<Bytes> {
-    let Some(snapshot) = &now.snapshot else {
+fn pending_events(seen: &DashboardState, current: &DashboardState, viewer: &Viewer) -> Vec<Bytes> {
+    let Some(snapshot) = &current.snapshot else {
         return Vec::new();
     };
     let first = || {
@@ -277,8 +277,8 @@ fn pending_events(seen: &DashboardState, now: &DashboardState, viewer: &Viewer) 
         seen.snapshot
             .as_ref()
             .map_or_else(first, |seen| snapshot.event_since(&seen.current, change_event)),
-        now.load.event_since(&seen.load.current, load_event),
-        now.traffic.event_since(&seen.traffic.current, traffic_event),
+        current.load.event_since(&seen.load.current, load_event),
+        current.traffic.event_since(&seen.traffic.current, traffic_event),
     ];
     parts.into_iter().flatten().collect()
 }

@@ -42,9 +42,9 @@ pub struct SwarmClock {
 }
 
 impl SwarmClock {
-    pub fn new(own: Clock) -> SwarmClock {
+    pub fn new(local: Clock) -> SwarmClock {
         SwarmClock {
-            local: own,
+            local,
             last_median: Mutex::new(None),
         }
     }
@@ -56,9 +56,9 @@ impl SwarmClock {
 
     /// Unix time in nanoseconds.
     pub fn now(&self) -> Timestamp {
-        let own = self.local.now();
+        let local_now = self.local.now();
         self.expected()
-            .map_or(own, |expected| effective_time(own, expected))
+            .map_or(local_now, |expected| effective_time(local_now, expected))
     }
 
     /// The last median, plus the time elapsed since.

@@ -21,10 +21,10 @@ pub async fn run_while_leader<W: Future<Output = ()>>(
     work: impl Fn(Arc<Manager>) -> W,
 ) {
     loop {
-        let own = manager.borrow_and_update().clone();
+        let current = manager.borrow_and_update().clone();
         let leading = async {
-            match own {
-                Some(own) => lead(node_id, own, &work).await,
+            match current {
+                Some(current) => lead(node_id, current, &work).await,
                 None => std::future::pending().await,
             }
         };

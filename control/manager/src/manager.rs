@@ -66,7 +66,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// A warning for users about this running manager, if any.
     fn notice(&self) -> Option<String>;
     /// The address of another reachable manager that leads, or that follows a leader with a quorum.
-    async fn find_led_peer(&self) -> Option<String>;
+    async fn find_peer_with_leader(&self) -> Option<String>;
     /// Why this manager stopped, if it did (`crate::raft::halt`).
     fn halted(&self) -> watch::Receiver<Option<String>>;
     /// Suggests a `host:port` where another manager may be listening. This manager tries the address while it has no leader.
@@ -157,7 +157,7 @@ impl ManagerApi for LocalManager {
         self.proposer.notice()
     }
 
-    async fn find_led_peer(&self) -> Option<String> {
+    async fn find_peer_with_leader(&self) -> Option<String> {
         rollback_detection::find_peer_with_leader(&self.group).await
     }
 

@@ -95,19 +95,19 @@ impl NodeRequests {
         container_id: &str,
         uid: Option<u32>,
     ) -> Result<Option<ByteStream>, ControlError> {
-        let order = TunnelRequest {
+        let request = TunnelRequest {
             container_id: container_id.to_string(),
             uid,
             ..TunnelRequest::default()
         };
-        self.open(node_id, order).await
+        self.open(node_id, request).await
     }
 
     /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `template`. Returns `None` if the node is not available.
     pub async fn open(
         &self,
         node_id: &str,
-        order: TunnelRequest,
+        template: TunnelRequest,
     ) -> Result<Option<ByteStream>, ControlError> {
         let pending = self.tunnels.register(node_id);
         let request = ForwardTunnelRequest {
@@ -116,11 +116,11 @@ impl NodeRequests {
                 id: pending.id().to_string(),
                 address: self.own_address(),
                 manager_id: self.group.node_id().to_string(),
-                ..order
+                ..template
             }),
         };
         let delivered = self.forward_to_node(|leader| {
-            let client = self.group.peers().visits(&leader);
+            let client = self.group.peers().reverse_tunnel(&leader);
             let request = request.clone();
             async move {
                 client?
@@ -157,7 +157,9 @@ impl NodeRequests {
     /// Returns the `host:port` at which nodes reach this manager.
     fn own_address(&self) -> String {
         let state = self.group.state().borrow().clone();
-        let own = state.nodes.get(self.group.node_id());
-        own.map(|node| node.manager_address.clone()).unwrap_or_default()
+        let local_node = state.nodes.get(self.group.node_id());
+        local_node
+            .map(|node| node.manager_address.clone())
+            .unwrap_or_default()
     }
 }

@@ -43,8 +43,8 @@ pub struct ServerState {
     pub heartbeats: Arc<Heartbeats>,
     pub proposer: Arc<Proposer>,
     pub node_requests: Arc<NodeRequests>,
-    pub lead: Arc<LeaderRunner>,
-    pub guard: Arc<Authorizer>,
+    pub leader_runner: Arc<LeaderRunner>,
+    pub authorizer: Arc<Authorizer>,
     pub gate: Arc<Gate>,
     pub admission: Arc<AdmissionControl>,
 }

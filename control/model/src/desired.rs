@@ -18,7 +18,7 @@ pub type Statuses = Arc<BTreeMap<String, TaskStatus>>;
 pub struct DesiredState {
     /// This node's id; empty while it is in no swarm.
     pub node_id: String,
-    pub items: Arc<Assignments>,
+    pub assignments: Arc<Assignments>,
     /// Raft index of the set; 0 before the first set.
     pub index: u64,
     /// Whether a COMPLETE set has arrived in this session. Until then, the node deletes nothing just because it is missing from `assignments`.
@@ -47,15 +47,15 @@ impl DesiredState {
         if !complete && (!self.complete || message.applies_to != self.index) {
             return Err(mismatch);
         }
-        let mut items = match complete {
-            true if message.keeps_peers => self.items.kept_peers(),
+        let mut assignments = match complete {
+            true if message.keeps_peers => self.assignments.cached_peers(),
             true => Assignments::default(),
-            false => (*self.items).clone(),
+            false => (*self.assignments).clone(),
         };
-        items.apply(&message.changes);
+        assignments.apply(&message.changes);
         Ok(DesiredState {
             node_id: self.node_id.clone(),
-            items: Arc::new(items),
+            assignments: Arc::new(assignments),
             index: message.results_in,
             complete: true,
         })
@@ -63,13 +63,13 @@ impl DesiredState {
 
     /// One of this node's tasks.
     pub fn task(&self, id: &str) -> Option<&TaskAssignment> {
-        self.items.tasks.get(id)
+        self.assignments.tasks.get(id)
     }
 
     /// The managers that this set lists. Returns `None` if the set has no such list yet.
     pub fn managers(&self) -> Option<Managers> {
         let swarm = self
-            .items
+            .assignments
             .swarm
             .as_ref()
             .filter(|swarm| !swarm.managers.is_empty())?;
@@ -88,20 +88,23 @@ impl DesiredState {
 
     /// Returns the underlay address at which the data plane reaches a node.
     pub fn underlay_of(&self, node_id: &str) -> Option<&str> {
-        self.items.peers.get(node_id).map(|peer| peer.underlay.as_str())
+        self.assignments
+            .peers
+            .get(node_id)
+            .map(|peer| peer.underlay.as_str())
     }
 
     /// Changes this node's address in the set, without waiting for the managers to confirm it.
     pub fn set_own_address(&mut self, address: String) {
-        if let Some(own) = Arc::make_mut(&mut self.items).peers.get_mut(&self.node_id) {
-            own.underlay = address;
+        if let Some(local_peer) = Arc::make_mut(&mut self.assignments).peers.get_mut(&self.node_id) {
+            local_peer.underlay = address;
         }
     }
 
     /// Whether the managers have confirmed this node's session.
     pub fn is_ready(&self) -> bool {
-        let own = self.items.peers.get(&self.node_id);
-        self.complete && own.is_some_and(|own| own.ready)
+        let local_peer = self.assignments.peers.get(&self.node_id);
+        self.complete && local_peer.is_some_and(|local_peer| local_peer.ready)
     }
 }
 
@@ -150,7 +153,7 @@ mod tests {
                 let next = message(AssignmentsKind::Incremental, n, n + 1, &pair[0], &pair[1]);
                 desired = desired.apply(&next).unwrap();
             }
-            prop_assert_eq!(&*desired.items, sets.last().unwrap());
+            prop_assert_eq!(&*desired.assignments, sets.last().unwrap());
             prop_assert_eq!(desired.index, sets.len() as u64);
         }
     }
@@ -159,7 +162,7 @@ mod tests {
     fn a_complete_set_keeps_the_peers_only_if_it_says_so() {
         let peer = Assignments::single(PeerAssignment::default());
         let before = DesiredState {
-            items: Arc::new(Assignments::from_iter([peer.clone(), items(&[1])])),
+            assignments: Arc::new(Assignments::from_iter([peer.clone(), items(&[1])])),
             ..DesiredState::default()
         };
         let mut complete = message(
@@ -169,10 +172,10 @@ mod tests {
             &Assignments::default(),
             &items(&[2]),
         );
-        assert_eq!(*before.apply(&complete).unwrap().items, items(&[2]));
+        assert_eq!(*before.apply(&complete).unwrap().assignments, items(&[2]));
         complete.keeps_peers = true;
         assert_eq!(
-            *before.apply(&complete).unwrap().items,
+            *before.apply(&complete).unwrap().assignments,
             Assignments::from_iter([peer, items(&[2])])
         );
     }

@@ -35,8 +35,8 @@ fn parse_with(text: &str, extra_units: &[(&str, f64)]) -> Option<Nanos> {
     while !rest.is_empty() {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, tail) = rest.split_at(end);
-        let word = tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(word);
+        let unit_len = tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_len);
         let (_, nanos) = GO_UNITS
             .iter()
             .chain(extra_units)

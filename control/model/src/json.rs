@@ -31,14 +31,14 @@ pub trait StringEnum: Copy + Default + PartialEq + Into<i32> + TryFrom<i32> + 's
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let is_match = |word: &str| match Self::IGNORE_CASE {
-            true => word.eq_ignore_ascii_case(text),
-            false => word == text,
+        let is_match = |name: &str| match Self::IGNORE_CASE {
+            true => name.eq_ignore_ascii_case(text),
+            false => name == text,
         };
         if text.is_empty() && Self::ALLOW_EMPTY {
             return Some(Self::default());
         }
-        let found = Self::VARIANTS.iter().find(|(_, word)| is_match(word));
+        let found = Self::VARIANTS.iter().find(|(_, name)| is_match(name));
         found.map(|(value, _)| *value)
     }
 

@@ -18,7 +18,7 @@ const PREDEFINED: [(&str, &str); 2] = [
 
 /// The name of the predefined network with this id, if there is such a network.
 pub fn predefined_name(id: &str) -> Option<&'static str> {
-    let found = PREDEFINED.iter().find(|(own, _)| *own == id);
+    let found = PREDEFINED.iter().find(|(network_id, _)| *network_id == id);
     found.map(|(_, name)| *name)
 }
 

@@ -52,84 +52,87 @@ pub fn is_withdrawn(task: &Task) -> bool {
 ///
 /// The result is empty if the node does not exist.
 pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Assignments {
-    let mut items = Assignments::default();
+    let mut assignments = Assignments::default();
     let (Some(node), Some(cluster)) = (state.nodes.get(node_id), &state.cluster) else {
-        return items;
+        return assignments;
     };
     let hosted = hosted_networks(state, node_id);
-    items.put(with_node_fields(swarm_assignment(state, cluster), node));
-    let partners = EncryptionPeers::new(state, &hosted);
+    assignments.put(with_node_fields(swarm_assignment(state, cluster), node));
+    let encryption_peers = EncryptionPeers::new(state, &hosted);
     for peer in state.nodes.values() {
-        let include_keys = peer.id != node_id && partners.contains(&peer.id);
-        items.put(with_keys(&self::peer_assignment(peer), include_keys));
+        let include_keys = peer.id != node_id && encryption_peers.contains(&peer.id);
+        assignments.put(with_keys(&self::peer_assignment(peer), include_keys));
     }
     for network in hosted.values() {
-        items.put(network_assignment(state, network));
+        assignments.put(network_assignment(state, network));
     }
     let is_hosted = |network_id: &str| hosted.contains_key(network_id);
     for service in state.services.values() {
         published_assignment(state, service)
             .into_iter()
-            .for_each(|item| items.put(item));
-        let visible = service_assignments(state, service).filter(|item| is_hosted(&item.network_id));
-        visible.for_each(|item| items.put(item));
+            .for_each(|assignment| assignments.put(assignment));
+        let visible =
+            service_assignments(state, service).filter(|assignment| is_hosted(&assignment.network_id));
+        visible.for_each(|assignment| assignments.put(assignment));
     }
     let from_tasks = state.tasks.values().flat_map(|task| task_endpoints(state, task));
     let from_attachments = state
         .attachments
         .values()
-        .filter_map(|one| attachment_endpoint(state, one));
+        .filter_map(|attachment| attachment_endpoint(state, attachment));
     let visible = from_tasks
         .chain(from_attachments)
-        .filter(|item| is_hosted(&item.network_id));
-    visible.for_each(|item| items.put(item));
+        .filter(|assignment| is_hosted(&assignment.network_id));
+    visible.for_each(|assignment| assignments.put(assignment));
     for task in state.tasks.by(By::Node, node_id) {
         self::task_assignment(state, task, released)
             .into_iter()
-            .for_each(|item| items.put(item));
+            .for_each(|assignment| assignments.put(assignment));
         ended_task_assignment(task)
             .into_iter()
-            .for_each(|item| items.put(item));
+            .for_each(|assignment| assignments.put(assignment));
     }
     if live_tasks(state, node_id).any(runs_gateway) {
-        items.extend([gateway::assignments(state)]);
+        assignments.extend([gateway::assignments(state)]);
     }
-    items.extend([
+    assignments.extend([
         common_assignments(state),
         dependencies(state, node_id),
         volume_assignments(state, node_id),
     ]);
-    items
+    assignments
 }
 
 /// Assignments that are the same for all nodes. The leader builds them once for each state.
 fn common_assignments(state: &ClusterState) -> Assignments {
-    let mut items = dns_zones::assignments(state);
-    floating_ips(state).into_iter().for_each(|item| items.put(item));
-    items
+    let mut assignments = dns_zones::assignments(state);
+    floating_ips(state)
+        .into_iter()
+        .for_each(|assignment| assignments.put(assignment));
+    assignments
 }
 
 /// A node's volume assignments. They may depend on anything in the state, so the leader builds them for each node and each state. This function must be very cheap for a node without volume assignments.
 fn volume_assignments(state: &ClusterState, node_id: &str) -> Assignments {
-    let mut items = backups::assignments::assignments(state, node_id);
-    items.extend([
+    let mut assignments = backups::assignments::assignments(state, node_id);
+    assignments.extend([
         replication::assignments::assignments(state, node_id),
         records::assignments::assignments(state, node_id),
     ]);
     moves::assignments(state, node_id)
         .into_iter()
-        .for_each(|item| items.put(item));
-    items
+        .for_each(|assignment| assignments.put(assignment));
+    assignments
 }
 
 /// The secrets and configs of the node's tasks, and the node's attachments.
 fn dependencies(state: &ClusterState, node_id: &str) -> Assignments {
-    let mut items = Assignments::default();
+    let mut assignments = Assignments::default();
     for task in live_tasks(state, node_id) {
-        secret_config::assignments(state, task).for_each(|item| items.put(item));
+        secret_config::assignments(state, task).for_each(|assignment| assignments.put(assignment));
     }
     for attachment in state.attachments.by(By::Node, node_id) {
-        items.put(AttachmentAssignment {
+        assignments.put(AttachmentAssignment {
             id: attachment.id.clone(),
             network: attachment.network.clone(),
             container_id: attachment.container_id.clone(),
@@ -137,7 +140,7 @@ fn dependencies(state: &ClusterState, node_id: &str) -> Assignments {
             stopped: attachment.stopped,
         });
     }
-    items
+    assignments
 }
 
 fn runs_gateway(task: &Task) -> bool {
@@ -240,7 +243,7 @@ fn peer_assignment(node: &Node) -> PeerAssignment {
 /// address, or they would drop its first packets as forged.
 fn is_starting(state: &ClusterState, task: &Task) -> bool {
     let in_startup = (TaskState::Assigned as i32..TaskState::Running as i32).contains(&task.status.state);
-    in_startup && is_wanted(task) && state.may_run(&task.node_id)
+    in_startup && should_run(task) && state.may_run(&task.node_id)
 }
 
 /// Returns `None` if the service publishes no port through the routing mesh.
@@ -296,7 +299,7 @@ fn floating_ips(state: &ClusterState) -> Vec<FloatingIpAssignment> {
         .values()
         .filter_map(|node| Some((node.index, node.description.as_ref()?.provider.as_ref()?)))
         .collect();
-    let item = |address: &FloatingIp| {
+    let to_assignment = |address: &FloatingIp| {
         let provider = address.owners.iter().filter_map(|owner| {
             let status = match reports.get(owner)?.addresses.get(&address.index) {
                 // Limit the length of the detail text, because it comes from a node.
@@ -305,20 +308,24 @@ fn floating_ips(state: &ClusterState) -> Vec<FloatingIpAssignment> {
             };
             Some((*owner, status))
         });
-        let own: Address = address.spec.address.parse().ok()?;
+        let parsed: Address = address.spec.address.parse().ok()?;
         Some(FloatingIpAssignment {
             id: address.id.clone(),
             index: address.index,
-            address: own,
+            address: parsed,
             interface: address.spec.interface.clone(),
             epoch: address.epoch,
             owners: address.owners.clone(),
             observers: address.observers.clone(),
-            dedicated: dedicated_ips.contains(&own.ip()),
+            dedicated: dedicated_ips.contains(&parsed.ip()),
             provider: provider.collect(),
         })
     };
-    state.floating_ips.values().filter_map(|a| item(a)).collect()
+    state
+        .floating_ips
+        .values()
+        .filter_map(|a| to_assignment(a))
+        .collect()
 }
 
 fn node_index(state: &ClusterState, node_id: &str) -> u32 {
@@ -350,11 +357,11 @@ fn service_assignments<'a>(
         })
 }
 
-fn is_endpoint(state: &ClusterState, on: &NetworkAttachment) -> bool {
-    !on.addresses.is_empty()
+fn is_endpoint(state: &ClusterState, attachment: &NetworkAttachment) -> bool {
+    !attachment.addresses.is_empty()
         && state
             .networks
-            .get(&on.network_id)
+            .get(&attachment.network_id)
             .is_some_and(|n| !n.spec.ingress)
 }
 
@@ -364,7 +371,7 @@ fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignment> 
         return Vec::new();
     };
     let names = dns_names::task_dns_names(state, task);
-    let item = |network: &NetworkAttachment| EndpointAssignment {
+    let to_endpoint = |network: &NetworkAttachment| EndpointAssignment {
         id: task.id.clone(),
         network_id: network.network_id.clone(),
         service_id: task.service_id.clone(),
@@ -377,8 +384,8 @@ fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignment> 
     };
     task.networks
         .iter()
-        .filter(|on| is_endpoint(state, on))
-        .map(item)
+        .filter(|attachment| is_endpoint(state, attachment))
+        .map(to_endpoint)
         .collect()
 }
 
@@ -399,8 +406,8 @@ fn attachment_endpoint(state: &ClusterState, attachment: &Attachment) -> Option<
 }
 
 fn ended_task_assignment(task: &Task) -> Option<EndedTaskAssignment> {
-    let is_kept = is_assigned(task) && has_ended(task) && task.desired_state < TaskState::Remove as i32;
-    is_kept.then(|| EndedTaskAssignment {
+    let is_in_history = is_assigned(task) && has_ended(task) && task.desired_state < TaskState::Remove as i32;
+    is_in_history.then(|| EndedTaskAssignment {
         task_id: task.id.clone(),
     })
 }
@@ -431,7 +438,7 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<String
         networks: task.networks.clone(),
         ports,
         observed_state: observed_state(task),
-        released: !is_wanted(task) && (task.withdrawn_at == 0 || released.contains(&task.id)),
+        released: !should_run(task) && (task.withdrawn_at == 0 || released.contains(&task.id)),
         drain: service.map_or(0, |s| match local::is_stopped_by_move(state, task) {
             true => rollout::drain_for_move(&s.spec),
             false => rollout::drain(&s.spec),

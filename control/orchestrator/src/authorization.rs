@@ -99,19 +99,19 @@ pub fn roster(state: &ClusterState) -> Roster {
 
 /// Checks that a certificate belongs to a manager. A node may have become a manager after this list was made.
 /// That node is trusted until its certificate expires. `now` is in Unix seconds.
-pub fn check_manager(roster: &Roster, names: &CertClaims, now: i64) -> Result<(), Denied> {
-    let subject = &names.subject;
+pub fn check_manager(roster: &Roster, claims: &CertClaims, now: i64) -> Result<(), Denied> {
+    let subject = &claims.subject;
     let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;
     match subject.raft_id {
         0 => Err(Denied::NotManager),
         _ if roster.managers.iter().any(is_listed) => Ok(()),
-        _ if subject.since > roster.at => check_expiry(names, now),
+        _ if subject.since > roster.at => check_expiry(claims, now),
         _ => Err(Denied::NotManager),
     }
 }
 
-fn check_expiry(names: &CertClaims, now: i64) -> Result<(), Denied> {
-    let not_after = names.not_after;
+fn check_expiry(claims: &CertClaims, now: i64) -> Result<(), Denied> {
+    let not_after = claims.not_after;
     if not_after < now {
         Err(Denied::Expired { not_after, now })
     } else {
@@ -121,9 +121,9 @@ fn check_expiry(names: &CertClaims, now: i64) -> Result<(), Denied> {
 
 impl View<'_> {
     /// Checks that the caller may use a method that requires `access`. The claims must come from a certificate of this swarm.
-    pub fn admit(&self, names: &CertClaims, access: Access) -> Result<(), Denied> {
-        let is_newer_than_state = names.subject.since > log_position(self.state);
-        let node = self.state.nodes.get(&names.subject.node_id);
+    pub fn admit(&self, claims: &CertClaims, access: Access) -> Result<(), Denied> {
+        let is_newer_than_state = claims.subject.since > log_position(self.state);
+        let node = self.state.nodes.get(&claims.subject.node_id);
         let node = node.ok_or(if is_newer_than_state {
             Denied::NotYetKnown
         } else {
@@ -131,18 +131,18 @@ impl View<'_> {
         });
         match access {
             Access::Anyone => Ok(()),
-            Access::LeavingNode => self.check_certificate(node?, names),
+            Access::LeavingNode => self.check_certificate(node?, claims),
             Access::Node if node?.has_left => Err(Denied::Left),
-            Access::Node => self.check_certificate(node?, names),
+            Access::Node => self.check_certificate(node?, claims),
             Access::Member if self.initial_roster.at > log_position(self.state) => {
-                check_manager(self.initial_roster, names, self.now)
+                check_manager(self.initial_roster, claims, self.now)
             }
-            Access::Manager | Access::Member if node.is_ok_and(|n| self.is_manager(n, &names.subject)) => {
-                self.check_certificate(node?, names)
+            Access::Manager | Access::Member if node.is_ok_and(|n| self.is_manager(n, &claims.subject)) => {
+                self.check_certificate(node?, claims)
             }
             Access::Manager if is_newer_than_state => Err(Denied::NotYetKnown),
-            Access::Member if is_newer_than_state && names.subject.raft_id != 0 => {
-                check_expiry(names, self.now)
+            Access::Member if is_newer_than_state && claims.subject.raft_id != 0 => {
+                check_expiry(claims, self.now)
             }
             Access::Manager | Access::Member => Err(node.err().unwrap_or(Denied::NotManager)),
         }
@@ -150,17 +150,19 @@ impl View<'_> {
 
     /// Returns the highest access that the caller's certificate grants, or `None` if the caller is no longer
     /// in the swarm.
-    pub fn highest_access(&self, names: &CertClaims) -> Option<Access> {
+    pub fn highest_access(&self, claims: &CertClaims) -> Option<Access> {
         let levels = [Access::Member, Access::Node, Access::LeavingNode];
-        let served = levels.into_iter().find(|level| self.admit(names, *level).is_ok());
-        let is_early = || self.admit(names, Access::Node) == Err(Denied::NotYetKnown);
-        served.or_else(|| is_early().then_some(Access::Anyone))
+        let granted = levels
+            .into_iter()
+            .find(|level| self.admit(claims, *level).is_ok());
+        let is_not_yet_known = || self.admit(claims, Access::Node) == Err(Denied::NotYetKnown);
+        granted.or_else(|| is_not_yet_known().then_some(Access::Anyone))
     }
 
     /// A manager that is being demoted or is leaving still counts as a manager while it is in Raft.
     fn is_manager(&self, node: &Node, subject: &Subject) -> bool {
-        let stays = node.spec.role() == Role::Manager && !node.has_left;
-        subject.raft_id != 0 && node.raft_id == subject.raft_id && (stays || self.is_member)
+        let remains_manager = node.spec.role() == Role::Manager && !node.has_left;
+        subject.raft_id != 0 && node.raft_id == subject.raft_id && (remains_manager || self.is_member)
     }
 
     /// Whether the certificate belongs to a host that `skep restore` has replaced. A restore gives the node a
@@ -172,15 +174,15 @@ impl View<'_> {
 
     /// Accepts a certificate if it is the node's latest known certificate, if it is newer than this state, or
     /// if it has not expired.
-    fn check_certificate(&self, node: &Node, names: &CertClaims) -> Result<(), Denied> {
-        let is_last = names.key == node.key || names.key == node.previous_key;
-        if !is_last && self.is_from_replaced_host(node, &names.subject) {
+    fn check_certificate(&self, node: &Node, claims: &CertClaims) -> Result<(), Denied> {
+        let is_latest = claims.key == node.key || claims.key == node.previous_key;
+        if !is_latest && self.is_from_replaced_host(node, &claims.subject) {
             return Err(Denied::Removed);
         }
-        if is_last || names.subject.since > log_position(self.state) || names.not_after >= self.now {
+        if is_latest || claims.subject.since > log_position(self.state) || claims.not_after >= self.now {
             Ok(())
         } else {
-            Err(Denied::Replaced(names.not_after))
+            Err(Denied::Replaced(claims.not_after))
         }
     }
 }

@@ -126,14 +126,17 @@ impl Backup {
     }
 
     /// Decrypts and parses a backup file. `max_level` is the highest feature level that this version of Skep supports.
-    pub fn open(file: &[u8], key: &BackupKey, newest: u32) -> Result<Backup, BackupError> {
+    pub fn open(file: &[u8], key: &BackupKey, max_level: u32) -> Result<Backup, BackupError> {
         let (nonce, sealed) = check(file)?.split_first_chunk().ok_or(BackupError::Damaged)?;
         let plain = key.cipher().open(*nonce, HEADER, sealed);
         let plain = plain.ok_or(BackupError::WrongKey)?;
         let content = Content::decode(plain.as_slice()).map_err(SnapshotError::from)?;
         let level = content.level;
-        if level > newest {
-            return Err(BackupError::UnsupportedLevel { level, newest });
+        if level > max_level {
+            return Err(BackupError::UnsupportedLevel {
+                level,
+                newest: max_level,
+            });
         }
         Ok(Backup {
             created_at: content.created_at,

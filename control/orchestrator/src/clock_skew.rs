@@ -19,35 +19,36 @@ pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
 }
 
 /// Returns the node's `local` time if it is close to `expected`, and otherwise returns `expected`. `expected` is the last median of all clocks, plus the time that has passed since then.
-pub fn effective_time(own: Timestamp, expected: Timestamp) -> Timestamp {
-    if own.abs_diff(expected) <= TOLERANCE.unsigned_abs() {
-        own
+pub fn effective_time(local: Timestamp, expected: Timestamp) -> Timestamp {
+    if local.abs_diff(expected) <= TOLERANCE.unsigned_abs() {
+        local
     } else {
         expected
     }
 }
 
 /// Returns how far the `local` clock is ahead of the median of the other clocks. A negative result means that it is behind. `clocks` must be sorted and include `local`. The result is 0 if `local` lies between the two middle values, or if there is no other clock.
-pub fn skew(clocks: &[i64], own: i64) -> i64 {
-    let position = clocks.partition_point(|clock| *clock < own);
+pub fn skew(clocks: &[i64], local: i64) -> i64 {
+    let position = clocks.partition_point(|clock| *clock < local);
     let other = |n: usize| clocks.get(n + usize::from(n >= position)).copied();
     let last = clocks.len().saturating_sub(2);
     match (other(last / 2), other(last.div_ceil(2))) {
-        (Some(low), Some(high)) => own.saturating_sub(own.clamp(low, high)),
+        (Some(low), Some(high)) => local.saturating_sub(local.clamp(low, high)),
         _ => 0,
     }
 }
 
 /// Decides whether a node's stored clock difference needs an update. `recorded` is the stored value and `measured` is the current value, both in seconds. Returns the new value to store, or `None` to keep the old value. A value of 0 means that the clock is about right.
-pub fn skew_update(recorded: i64, now: i64) -> Option<i64> {
-    let now = if now.abs() < SKEW_CLEAR_SECS || (recorded == 0 && now.abs() < SKEW_WARN_SECS) {
+pub fn skew_update(recorded: i64, measured: i64) -> Option<i64> {
+    let measured = if measured.abs() < SKEW_CLEAR_SECS || (recorded == 0 && measured.abs() < SKEW_WARN_SECS) {
         0
     } else {
-        now
+        measured
     };
     let step = SKEW_WARN_SECS.max(recorded.abs() / 10);
-    let has_changed = (now == 0) != (recorded == 0) || now.abs_diff(recorded) >= step.unsigned_abs();
-    has_changed.then_some(now)
+    let has_changed =
+        (measured == 0) != (recorded == 0) || measured.abs_diff(recorded) >= step.unsigned_abs();
+    has_changed.then_some(measured)
 }
 
 /// Formats a clock difference as the end of a sentence that begins with "the clock is". Returns `None` if the

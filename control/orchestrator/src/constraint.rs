@@ -93,10 +93,10 @@ pub fn all_met(constraints: &[Constraint], node: &Node) -> bool {
 pub fn first_unmet<'a>(texts: &'a [String], node: &'a Node) -> Option<(&'a str, &'a str)> {
     let mut texts = texts.iter().map(|text| (text, parse(text)));
     let (text, constraint) = texts.find(|(_, parsed)| !parsed.as_ref().is_ok_and(|c| c.is_met(node)))?;
-    let has = constraint
+    let actual = constraint
         .ok()
         .and_then(|constraint| node_value(&constraint.key, node));
-    Some((text, has.unwrap_or_default()))
+    Some((text, actual.unwrap_or_default()))
 }
 
 impl Constraint {
@@ -128,8 +128,8 @@ impl Constraint {
         let Ok(address) = address.parse::<IpAddr>() else {
             return false;
         };
-        if let Ok(wanted) = self.value.parse::<IpAddr>() {
-            return (wanted == address) == self.equal;
+        if let Ok(expected) = self.value.parse::<IpAddr>() {
+            return (expected == address) == self.equal;
         }
         match self.value.parse::<IpNet>() {
             Ok(net) => net.contains(&address) == self.equal,

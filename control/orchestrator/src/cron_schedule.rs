@@ -66,10 +66,10 @@ impl Schedule {
     }
 
     /// Returns the first scheduled time later than `after`. An `@every` schedule counts from `last_handled`.
-    pub fn next(&self, decided: Timestamp, after: Timestamp) -> Option<Timestamp> {
+    pub fn next(&self, last_handled: Timestamp, after: Timestamp) -> Option<Timestamp> {
         match &self.recurrence {
             Recurrence::Every(period) => {
-                let from = decided - decided.rem_euclid(SECOND);
+                let from = last_handled - last_handled.rem_euclid(SECOND);
                 let periods = (after - from).div_euclid(*period) + 1;
                 periods.max(1).checked_mul(*period)?.checked_add(from)
             }
@@ -81,17 +81,19 @@ impl Schedule {
     }
 
     /// Returns the scheduled times that are later than `last_handled` and not later than `now`.
-    pub fn due(&self, decided: Timestamp, now: Timestamp) -> Option<DueTimes> {
-        let first = self.next(decided, decided).filter(|tick| *tick <= now)?;
-        let newest = self.last_due(decided, now);
-        let earlier = (first < newest).then(|| (first, self.last_due(decided, newest - 1)));
+    pub fn due(&self, last_handled: Timestamp, now: Timestamp) -> Option<DueTimes> {
+        let first = self
+            .next(last_handled, last_handled)
+            .filter(|tick| *tick <= now)?;
+        let newest = self.last_due(last_handled, now);
+        let earlier = (first < newest).then(|| (first, self.last_due(last_handled, newest - 1)));
         Some(DueTimes { newest, earlier })
     }
 
     /// Returns the last scheduled time between `last_handled` and `until`, or `last_handled` if there is no such time. Uses a binary search, because a schedule may have been due millions of times.
-    fn last_due(&self, decided: Timestamp, until: Timestamp) -> Timestamp {
-        let next = |after| self.next(decided, after).filter(|tick| *tick <= until);
-        let mut low = decided;
+    fn last_due(&self, last_handled: Timestamp, until: Timestamp) -> Timestamp {
+        let next = |after| self.next(last_handled, after).filter(|tick| *tick <= until);
+        let mut low = last_handled;
         let mut high = until;
         while high - low > SECOND {
             let middle = low + (high - low) / 2;
@@ -101,7 +103,7 @@ impl Schedule {
                 high = middle;
             }
         }
-        next(low).unwrap_or(decided)
+        next(low).unwrap_or(last_handled)
     }
 
     /// Formats a time in the schedule's time zone.

@@ -5,7 +5,7 @@ use skep_model::*;
 
 /// Describes a change that a user requested. Returns `None` for the swarm's internal changes, such as plans and reports.
 pub fn describe(change: &Change) -> Option<String> {
-    let payload = |kind: i32| match PayloadKind::try_from(kind) {
+    let kind_name = |kind: i32| match PayloadKind::try_from(kind) {
         Ok(PayloadKind::Secret) => "secret",
         Ok(PayloadKind::Config) | Err(_) => "config",
     };
@@ -16,9 +16,9 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::RemoveService(c) => format!("remove service {}", c.id),
         Change::CreateNetwork(c) => format!("create network {}", c.spec.name),
         Change::RemoveNetwork(c) => format!("remove network {}", c.id),
-        Change::CreatePayload(c) => format!("create {} {}", payload(c.kind), c.spec.name),
-        Change::UpdatePayload(c) => format!("update {} {}", payload(c.kind), c.id),
-        Change::RemovePayload(c) => format!("remove {} {}", payload(c.kind), c.id),
+        Change::CreatePayload(c) => format!("create {} {}", kind_name(c.kind), c.spec.name),
+        Change::UpdatePayload(c) => format!("update {} {}", kind_name(c.kind), c.id),
+        Change::RemovePayload(c) => format!("remove {} {}", kind_name(c.kind), c.id),
         Change::UpdateNode(c) => format!("update node {}", c.id),
         Change::RemoveNode(c) => format!("remove node {}", c.id),
         Change::UpdateCluster(_) => "update the swarm".to_string(),
@@ -38,7 +38,7 @@ pub fn summarize<'a>(commands: impl Iterator<Item = &'a Command>, limit: usize) 
     let named = all.iter().take(limit).cloned().collect::<Vec<_>>().join(", ");
     match all.len() {
         0 => "no change that anybody asked for".to_string(),
-        many if many > limit => format!("{named} and {} more", many - limit),
+        count if count > limit => format!("{named} and {} more", count - limit),
         _ => named,
     }
 }

@@ -18,12 +18,12 @@ impl Sockets {
     /// Returns the socket to mount instead of `source`. Returns `None` if `source` is not Docker's socket or
     /// is already the right one.
     pub fn replacement_for(&self, source: &str, label: Option<&str>) -> Option<&str> {
-        let wanted = if label == Some("engine") {
+        let socket = if label == Some("engine") {
             &self.engine
         } else {
             &self.skep
         };
-        (DEFAULT_PATHS.contains(&source) && !DEFAULT_PATHS.contains(&wanted.as_str())).then_some(wanted)
+        (DEFAULT_PATHS.contains(&source) && !DEFAULT_PATHS.contains(&socket.as_str())).then_some(socket)
     }
 }
 

@@ -33,30 +33,34 @@ fn explanation(text: impl Into<String>, remedy: impl Into<String>) -> Explanatio
 /// Lists the service's health issues (`health.rs`), or a summary if there are none. Then lists the problems
 /// of the service's tasks. A problem that several tasks share is reported once.
 pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explanation> {
-    let counted = ServiceTasks::from_state(state, service);
-    let faults = health::find_for_service(state, &counted).into_iter();
-    let mut all: Vec<_> = faults
-        .map(|fault| explanation(fault.finding.text, fault.finding.remedy))
+    let service_tasks = ServiceTasks::from_state(state, service);
+    let issues = health::find_for_service(state, &service_tasks).into_iter();
+    let mut all: Vec<_> = issues
+        .map(|issue| explanation(issue.finding.text, issue.finding.remedy))
         .collect();
     if all.is_empty() {
-        all.push(explanation(summary(&counted), ""));
+        all.push(explanation(summary(&service_tasks), ""));
     }
     let mut latest_tasks: BTreeMap<SlotKey, &Task> = BTreeMap::new();
-    for task in counted.tasks {
-        let age = |task: &Task| (is_wanted(task), task.meta.created_at);
+    for task in service_tasks.tasks {
+        let age = |task: &Task| (should_run(task), task.meta.created_at);
         let other = latest_tasks.entry(slot_key_of(task)).or_insert(task);
         if age(task) > age(other) {
             *other = task;
         }
     }
-    let lacks = |task: &&&Task| !is_completed(task) && task.desired_state < TaskState::Remove as i32;
-    for entry in latest_tasks.values().filter(lacks).filter(|t| !is_running(t)) {
+    let is_unfinished = |task: &&&Task| !is_completed(task) && task.desired_state < TaskState::Remove as i32;
+    for entry in latest_tasks
+        .values()
+        .filter(is_unfinished)
+        .filter(|t| !is_running(t))
+    {
         let entry = task(state, entry, now);
-        let is_known = |other: &Explanation| {
+        let is_duplicate = |other: &Explanation| {
             (&other.remedy, &other.nodes) == (&entry.remedy, &entry.nodes)
                 && reason_of(other) == reason_of(&entry)
         };
-        if !all.iter().skip(1).any(is_known) {
+        if !all.iter().skip(1).any(is_duplicate) {
             all.push(entry);
         }
     }
@@ -70,15 +74,15 @@ fn reason_of(entry: &Explanation) -> &str {
 }
 
 fn is_running(task: &Task) -> bool {
-    is_wanted(task) && task.status.state == TaskState::Running as i32 && !task.status.unhealthy
+    should_run(task) && task.status.state == TaskState::Running as i32 && !task.status.unhealthy
 }
 
-fn summary(counted: &ServiceTasks) -> String {
-    let spec = &counted.service.spec;
-    let running = counted.status.running_tasks;
+fn summary(service_tasks: &ServiceTasks) -> String {
+    let spec = &service_tasks.service.spec;
+    let running = service_tasks.status.running_tasks;
     let name = &spec.name;
     match mode_of(spec) {
-        _ if counted.service.cron.is_some() => format!(
+        _ if service_tasks.service.cron.is_some() => format!(
             "service {name} runs by its schedule: {running} tasks run now, 'skep cron history {name}' lists all runs"
         ),
         "replicated" => format!("service {name} runs {running} of {} tasks", replicas_of(spec)),
@@ -135,11 +139,11 @@ pub fn task(state: &ClusterState, task: &Task, now: Timestamp) -> Explanation {
     let title = display_name(state, task);
     let node = state.nodes.get(&task.node_id);
     let host = node.map_or("a node that was removed", |node| node_name(node));
-    let lost = node.is_none_or(|node| node.state() == NodeState::Down);
+    let is_node_lost = node.is_none_or(|node| node.state() == NodeState::Down);
     if has_ended(task) || is_evicted(task) {
         return explain_ended(state, task, &title, host);
     }
-    if !is_wanted(task) {
+    if !should_run(task) {
         let location = if task.node_id.is_empty() {
             String::new()
         } else {
@@ -156,7 +160,7 @@ pub fn task(state: &ClusterState, task: &Task, now: Timestamp) -> Explanation {
             "docker network inspect shows which; make one with a larger --subnet, or remove tasks from it",
         ),
         TaskState::Pending => explain_pending(state, task, &title, now),
-        _ if lost => explanation(
+        _ if is_node_lost => explanation(
             format!("{title} is on {host}, which is down"),
             format!("start {host} again; another task takes its place meanwhile"),
         ),
@@ -188,11 +192,11 @@ fn explain_pending(state: &ClusterState, task: &Task, title: &str, now: Timestam
 
 /// Explains a task that is ready but may not start yet.
 fn explain_waiting(task: &Task, title: &str, now: Timestamp) -> Explanation {
-    let left = (task.start_not_before - now + SECOND - 1).div_euclid(SECOND);
-    match left {
+    let remaining_secs = (task.start_not_before - now + SECOND - 1).div_euclid(SECOND);
+    match remaining_secs {
         1.. => explanation(
             format!(
-                "{title} starts in {left} s: the one before it failed, and the restart delay is not over"
+                "{title} starts in {remaining_secs} s: the one before it failed, and the restart delay is not over"
             ),
             format!("docker service ps --no-trunc {} shows why", task.service.name),
         ),
@@ -206,7 +210,7 @@ fn explain_ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> 
             && slot_key_of(other) == slot_key_of(task)
             && other.meta.created_at > task.meta.created_at
     });
-    let then = match (successors.count(), is_completed(task)) {
+    let suffix = match (successors.count(), is_completed(task)) {
         (0, true) => "",
         (0, false) => ", and its service wants no other in its place",
         _ => ", and another has taken its place",
@@ -215,12 +219,12 @@ fn explain_ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> 
     let logs = format!("docker service logs {}", task.id);
     match task.status.state() {
         TaskState::Complete => explanation(
-            format!("{title} is complete: it ended with exit code 0 on {host}{then}"),
+            format!("{title} is complete: it ended with exit code 0 on {host}{suffix}"),
             "",
         ),
-        TaskState::Shutdown => explanation(format!("{title} was stopped on {host}{then}"), ""),
+        TaskState::Shutdown => explanation(format!("{title} was stopped on {host}{suffix}"), ""),
         TaskState::Orphaned => explanation(
-            format!("{title} was given up with {host}, which was away for too long{then}"),
+            format!("{title} was given up with {host}, which was away for too long{suffix}"),
             "",
         ),
         _ => {
@@ -231,25 +235,33 @@ fn explain_ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> 
                 .and_then(|container| container.exit_code);
             let (meaning, remedy) = diagnose(err, code, &task.service.name);
             let remedy = if remedy.is_empty() { logs } else { remedy };
-            explanation(format!("{title} failed on {host}: {err}{meaning}{then}"), remedy)
+            explanation(
+                format!("{title} failed on {host}: {err}{meaning}{suffix}"),
+                remedy,
+            )
         }
     }
 }
 
 /// Returns the usual cause of a task's error, and a remedy.
 fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, String) {
-    let is = |part: &str| err.to_ascii_lowercase().contains(part);
+    let mentions = |needle: &str| err.to_ascii_lowercase().contains(needle);
     let update = |option: &str| format!("docker service update {option} {service}");
     match code {
-        _ if is("no such image") || is("not found: manifest") || is("pull access denied") => (
-            " (no node could fetch the image: its name is wrong, or the registry wants a login)",
-            update("--with-registry-auth --image IMAGE"),
-        ),
-        _ if is("no longer meets constraints") => (
+        _ if mentions("no such image")
+            || mentions("not found: manifest")
+            || mentions("pull access denied") =>
+        {
+            (
+                " (no node could fetch the image: its name is wrong, or the registry wants a login)",
+                update("--with-registry-auth --image IMAGE"),
+            )
+        }
+        _ if mentions("no longer meets constraints") => (
             " (the labels, resources or role of the node have changed)",
             update("--constraint-rm CONSTRAINT"),
         ),
-        _ if is("unhealthy") => (" (its health check failed)", String::new()),
+        _ if mentions("unhealthy") => (" (its health check failed)", String::new()),
         Some(137) => (
             " (it was killed, mostly because it needed more memory than its limit)",
             update("--limit-memory MORE"),

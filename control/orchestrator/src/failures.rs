@@ -38,8 +38,8 @@ impl FailureTracker {
     /// Remembers the failed tasks found in `state`, and forgets old failures. Call this before each
     /// [`crate::plan::plan`]. Observing the same state twice changes nothing.
     pub fn observe(&mut self, state: &ClusterState, now: Timestamp) {
-        let seen = std::mem::replace(&mut self.last_tasks, Records::clone(&state.tasks));
-        for task in seen.changes_to(&state.tasks).filter_map(|(_, _, new)| new) {
+        let previous = std::mem::replace(&mut self.last_tasks, Records::clone(&state.tasks));
+        for task in previous.changes_to(&state.tasks).filter_map(|(_, _, new)| new) {
             let status = task.status.state();
             let failed = status == TaskState::Failed || status == TaskState::Rejected;
             if failed && !task.node_id.is_empty() && task.withdrawn_at == 0 {

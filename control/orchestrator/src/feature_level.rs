@@ -98,9 +98,9 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Rejection> {
 ///
 /// # Errors
 /// The node's version is too old. The error says what to do.
-pub fn check_node_version(state: &ClusterState, newest: u32) -> Result<(), Rejection> {
+pub fn check_node_version(state: &ClusterState, max_level: u32) -> Result<(), Rejection> {
     let level = state.level();
-    if newest >= level {
+    if max_level >= level {
         return Ok(());
     }
     Err(failed_precondition(format!(

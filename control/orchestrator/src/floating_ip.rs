@@ -122,11 +122,11 @@ impl<'a> ServiceIndex<'a> {
 
     /// Whether all services that are published on the address are in mode `local`.
     fn is_local_only(&self, address: &FloatingIp) -> bool {
-        let answering = self
+        let published = self
             .dedicated_services(address)
             .iter()
             .filter(|s| uses_ingress(&s.ports));
-        self.is_dedicated(address) && answering.count() == self.local_services(address).count()
+        self.is_dedicated(address) && published.count() == self.local_services(address).count()
     }
 }
 
@@ -152,31 +152,28 @@ pub fn candidates<'a>(state: &'a ClusterState, index: &ServiceIndex, address: &F
         let is_allowed = |n: &&Node| exclusion_reason(address, n).is_none();
         all = nodes().filter(is_owner).filter(is_allowed).collect();
     }
-    let runs_of = |n: &Node| index.local_services(address).filter(|s| index.runs(n, s)).count();
-    let max_services = all.iter().map(|n| runs_of(n)).max().unwrap_or(0);
-    let first: Vec<&Node> = all
+    let local_service_count = |n: &Node| index.local_services(address).filter(|s| index.runs(n, s)).count();
+    let max_services = all.iter().map(|n| local_service_count(n)).max().unwrap_or(0);
+    let preferred: Vec<&Node> = all
         .iter()
         .copied()
-        .filter(|n| runs_of(n) == max_services)
+        .filter(|n| local_service_count(n) == max_services)
         .collect();
     if max_services > 0 && index.is_local_only(address) {
-        all.clone_from(&first);
+        all.clone_from(&preferred);
     }
-    Candidates {
-        preferred: first,
-        all,
-    }
+    Candidates { preferred, all }
 }
 
 /// Explains why the node may not be first in the address's failover order. Returns `None` if the node is eligible.
 pub fn refusal_reason(state: &ClusterState, address: &FloatingIp, node: &Node) -> Option<String> {
     let index = ServiceIndex::new(state);
-    let unfit = ineligible_reason(address, node);
-    if unfit.is_some() {
-        return unfit;
+    let reason = ineligible_reason(address, node);
+    if reason.is_some() {
+        return reason;
     }
-    let first = candidates(state, &index, address).preferred;
-    if first.iter().any(|n| n.id == node.id) {
+    let preferred = candidates(state, &index, address).preferred;
+    if preferred.iter().any(|n| n.id == node.id) {
         return None;
     }
     let missing: Vec<&str> = index

@@ -69,10 +69,10 @@ pub fn is_strict(state: &ClusterState) -> bool {
 
 /// Whether a service's labels request a route. The gateway applies the same rules in `ingress/gateway/src/core/labels.rs`.
 pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
-    let has_own = labels.keys().any(|key| {
+    let has_skep_labels = labels.keys().any(|key| {
         starts_with_ignore_case(key, SKEP_HTTP_PREFIX) && !starts_with_ignore_case(key, MIDDLEWARES_PREFIX)
     });
-    has_own
+    has_skep_labels
         || is_enabled(labels).unwrap_or_else(|| {
             !is_strict
                 && labels
@@ -83,10 +83,10 @@ pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
 
 /// Whether routers may use the middlewares that are defined in this service's labels.
 fn exports_middlewares(labels: &Labels, is_strict: bool) -> bool {
-    let has_own = labels
+    let has_skep_labels = labels
         .keys()
         .any(|key| starts_with_ignore_case(key, SKEP_HTTP_PREFIX));
-    has_own || is_enabled(labels).unwrap_or(!is_strict)
+    has_skep_labels || is_enabled(labels).unwrap_or(!is_strict)
 }
 
 fn is_enabled(labels: &Labels) -> Option<bool> {
@@ -135,18 +135,18 @@ pub fn no_network_error(service: &str) -> String {
 pub fn required_networks(state: &ClusterState) -> BTreeSet<&str> {
     let is_strict = is_strict(state);
     let mut networks = route_networks(state, is_strict);
-    let directory = build_host_index(state, networks.clone());
+    let host_index = build_host_index(state, networks.clone());
     for service in state.services.values() {
         let spec = &service.spec;
         let hosts = match is_gateway(spec) {
-            true => directory.resolve_for_gateway(spec),
-            false if exports_middlewares(&spec.labels, is_strict) => directory.resolve_for_service(service),
+            true => host_index.resolve_for_gateway(spec),
+            false if exports_middlewares(&spec.labels, is_strict) => host_index.resolve_for_service(service),
             false => continue,
         };
-        let theirs = hosts
+        let host_networks = hosts
             .values()
             .filter_map(|host| state.networks.get(&host.network_id));
-        networks.extend(theirs.map(|network| network.id.as_str()));
+        networks.extend(host_networks.map(|network| network.id.as_str()));
     }
     networks
 }
@@ -190,13 +190,13 @@ pub fn is_network_in_use(state: &ClusterState, network_id: &str) -> bool {
 /// Describes the gateway and every service that has gateway labels. Services without a route are included, so
 /// that `skep gateway on --dry-run` can try other settings.
 pub fn routes(state: &ClusterState) -> Assignments {
-    let mut items = Assignments::default();
-    let directory = build_host_index(state, route_networks(state, is_strict(state)));
+    let mut assignments = Assignments::default();
+    let host_index = build_host_index(state, route_networks(state, is_strict(state)));
     if let Some(gateway) = gateway(state) {
-        items.put(GatewayAssignment {
+        assignments.put(GatewayAssignment {
             service_id: gateway.id.clone(),
             labels: gateway.spec.labels.clone(),
-            hosts: directory.resolve_for_gateway(&gateway.spec),
+            hosts: host_index.resolve_for_gateway(&gateway.spec),
         });
     }
     let mesh_ports = LazyCell::new(|| host_network::mesh_ports(state));
@@ -209,13 +209,13 @@ pub fn routes(state: &ClusterState) -> Assignments {
         let is_on_host = host_network::is_on_host(state, spec);
         let network = network_of(state, spec).filter(|_| is_exposed(&labels, false));
         let conflict = is_on_host.then(|| host_network::port_conflict(spec, &mesh_ports));
-        items.put(ExposedServiceAssignment {
+        assignments.put(ExposedServiceAssignment {
             service_id: service.id.clone(),
             name: spec.name.clone(),
             labels,
             network_id: network.map(|network| network.id.clone()).unwrap_or_default(),
             stack: stack_of(spec).to_string(),
-            hosts: directory.resolve_for_service(service),
+            hosts: host_index.resolve_for_service(service),
             bound_middlewares: bound_names(service, RouteNameKind::Middleware),
             bound_load_balancers: bound_names(service, RouteNameKind::LoadBalancer),
             on_host: conflict.map(|conflict| HostNetworkBackends {
@@ -226,7 +226,7 @@ pub fn routes(state: &ClusterState) -> Assignments {
             }),
         });
     }
-    items
+    assignments
 }
 
 fn bound_names(service: &Service, kind: RouteNameKind) -> Vec<String> {
@@ -237,10 +237,10 @@ fn bound_names(service: &Service, kind: RouteNameKind) -> Vec<String> {
 /// Builds the assignments for a node that runs a gateway task: routes, certificates, and responses to ACME
 /// challenges.
 pub fn assignments(state: &ClusterState) -> Assignments {
-    let mut items = routes(state);
+    let mut assignments = routes(state);
     for secret in state.secrets.values() {
         if secret.spec.labels.contains_key(CERTIFICATE_LABEL) {
-            items.put(CertificateAssignment {
+            assignments.put(CertificateAssignment {
                 id: secret.id.clone(),
                 name: secret.spec.name.clone(),
                 pem: secret.spec.data.clone(),
@@ -249,14 +249,14 @@ pub fn assignments(state: &ClusterState) -> Assignments {
     }
     for config in state.configs.values() {
         if let Some(domain) = config.spec.labels.get(CHALLENGE_LABEL) {
-            items.put(ChallengeAssignment {
+            assignments.put(ChallengeAssignment {
                 id: config.id.clone(),
                 domain: domain.clone(),
                 authorization: String::from_utf8_lossy(&config.spec.data).into_owned(),
             });
         }
     }
-    items
+    assignments
 }
 
 /// No task may get a secret that holds the key of an ACME account or order. If the spec refers to one,

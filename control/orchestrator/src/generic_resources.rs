@@ -42,14 +42,14 @@ impl ResourcePool {
     pub fn has_enough(&self, requests: &[GenericResource]) -> bool {
         requests
             .iter()
-            .all(|wanted| match (self.0.get(&wanted.kind), &wanted.name) {
-                (Some(Available::Amount(left)), None) => wanted.amount <= *left,
+            .all(|request| match (self.0.get(&request.kind), &request.name) {
+                (Some(Available::Amount(left)), None) => request.amount <= *left,
                 (Some(Available::Names(names)), Some(name)) => names.contains(name),
                 (Some(Available::Names(names)), None) => {
                     let named = requests
                         .iter()
-                        .filter(|a| a.kind == wanted.kind && a.name.is_some());
-                    usize::try_from(wanted.amount).is_ok_and(|n| n + named.count() <= names.len())
+                        .filter(|a| a.kind == request.kind && a.name.is_some());
+                    usize::try_from(request.amount).is_ok_and(|n| n + named.count() <= names.len())
                 }
                 (Some(Available::Amount(_)), Some(_)) | (None, _) => false,
             })
@@ -73,17 +73,17 @@ impl ResourcePool {
         let mut assigned: Vec<GenericResource> =
             requests.iter().filter(|a| a.name.is_some()).cloned().collect();
         let named = assigned.clone();
-        for wanted in requests.iter().filter(|a| a.name.is_none()) {
-            let kind = &wanted.kind;
+        for request in requests.iter().filter(|a| a.name.is_none()) {
+            let kind = &request.kind;
             match self.0.get(kind) {
-                Some(Available::Amount(_)) if wanted.amount != 0 => assigned.push(wanted.clone()),
+                Some(Available::Amount(_)) if request.amount != 0 => assigned.push(request.clone()),
                 Some(Available::Names(names)) => {
-                    let count = usize::try_from(wanted.amount).unwrap_or(0);
-                    let is_left = |name: &&String| {
+                    let count = usize::try_from(request.amount).unwrap_or(0);
+                    let is_free = |name: &&String| {
                         let mut named = named.iter().filter(|n| n.kind == *kind);
                         !named.any(|n| n.name.as_ref() == Some(*name))
                     };
-                    let left = names.iter().filter(is_left);
+                    let left = names.iter().filter(is_free);
                     assigned.extend(left.take(count).map(|name| GenericResource {
                         kind: kind.clone(),
                         name: Some(name.clone()),

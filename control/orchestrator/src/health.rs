@@ -16,7 +16,7 @@ use skep_model::{DiskUsageStats, Node, NodeState, Run, RunState, SECOND, TaskSta
 use crate::cron::{settings, swarm_labels};
 use crate::duration::format_age;
 use crate::overview::{ServiceTasks, managers, members, quorum, services};
-use crate::state::{ClusterState, is_wanted, node_name};
+use crate::state::{ClusterState, node_name, should_run};
 use crate::volume::backups::policy::{ConsistencyGroup, Policy};
 use crate::volume::backups::schedule;
 use crate::volume::replication::failover::recovery_advice;
@@ -39,7 +39,7 @@ const RULES: &[Rule] = &[
     Rule::Swarm(|state, _| password_is_unconfirmed(state)),
     Rule::Swarm(|state, _| prune_failed(state)),
     Rule::Swarm(managers_are_unreachable),
-    Rule::Swarm(level_rises),
+    Rule::Swarm(level_raise_is_near),
 ];
 
 /// A rule. The variant says which kind of object the rule checks.
@@ -124,79 +124,90 @@ impl HealthIssue {
     }
 }
 
-pub fn find(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
+pub fn find(state: &ClusterState, observations: &Observations) -> Vec<HealthIssue> {
     let services = services(state);
     let mut found = Vec::new();
     for rule in RULES {
         match rule {
-            Rule::Service(rule) => found.extend(services.iter().filter_map(|one| rule(state, one))),
-            Rule::Node(rule) => found.extend(members(state).filter_map(|node| rule(node, facts))),
+            Rule::Service(rule) => found.extend(
+                services
+                    .iter()
+                    .filter_map(|service_tasks| rule(state, service_tasks)),
+            ),
+            Rule::Node(rule) => found.extend(members(state).filter_map(|node| rule(node, observations))),
             Rule::Certificate(rule) => {
-                let certificates = facts.certificates.iter();
-                found.extend(certificates.filter_map(|(names, one)| rule(names, one, facts)));
+                let certificates = observations.certificates.iter();
+                found.extend(
+                    certificates
+                        .filter_map(|(names, service_tasks)| rule(names, service_tasks, observations)),
+                );
             }
             Rule::Routes(rule) => {
-                let services = facts.route_errors.iter();
+                let services = observations.route_errors.iter();
                 found.extend(services.filter_map(|(name, errors)| rule(name, errors)));
             }
             Rule::Volumes(rule) => {
                 for node in members(state).filter(|_| state.backup_repository.is_some()) {
                     let groups = Policy::for_node(state, &node.id).groups;
-                    found.extend(groups.iter().filter_map(|group| rule(state, node, group, facts)));
+                    found.extend(
+                        groups
+                            .iter()
+                            .filter_map(|group| rule(state, node, group, observations)),
+                    );
                 }
             }
             Rule::Many(rule) => {
-                let findings = rule(state, facts.now.saturating_mul(SECOND)).into_iter();
+                let findings = rule(state, observations.now.saturating_mul(SECOND)).into_iter();
                 found.extend(findings.map(|(object, finding)| HealthIssue::new(&object, finding)));
             }
-            Rule::Swarm(rule) => found.extend(rule(state, facts)),
+            Rule::Swarm(rule) => found.extend(rule(state, observations)),
         }
     }
     found
 }
 
 /// Applies all service rules to one service.
-pub fn find_for_service(state: &ClusterState, counted: &ServiceTasks) -> Vec<HealthIssue> {
+pub fn find_for_service(state: &ClusterState, service_tasks: &ServiceTasks) -> Vec<HealthIssue> {
     let found = RULES.iter().filter_map(|rule| match rule {
-        Rule::Service(rule) => rule(state, counted),
+        Rule::Service(rule) => rule(state, service_tasks),
         _ => None,
     });
     found.collect()
 }
 
-fn lacks_tasks(state: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
-    let running = counted.status.running_tasks;
-    let wanted = counted.expected_tasks();
-    if running >= wanted || !counted.is_long_running() {
+fn lacks_tasks(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<HealthIssue> {
+    let running = service_tasks.status.running_tasks;
+    let expected = service_tasks.expected_tasks();
+    if running >= expected || !service_tasks.is_long_running() {
         return None;
     }
-    let name = &counted.service.spec.name;
-    let reason = last_task_error(counted);
+    let name = &service_tasks.service.spec.name;
+    let reason = last_task_error(service_tasks);
     let cause = reason.unwrap_or("still starting");
-    let (cause, remedy) = match down_data_node(state, counted) {
+    let (cause, remedy) = match down_data_node(state, service_tasks) {
         Some(node) => (
             format!("{cause}. Its data is on {}, which is down", node_name(node)),
             recovery_advice(state, &node.id),
         ),
         None => (cause.to_string(), format!("docker service ps --no-trunc {name}")),
     };
-    let text = format!("service {name} runs {running} of {wanted} tasks: {cause}");
+    let text = format!("service {name} runs {running} of {expected} tasks: {cause}");
     let finding = match running {
         0 if reason.is_some() => Finding::error("service", text, remedy),
         _ => Finding::warning("service", text, remedy),
     };
     Some(HealthIssue {
-        progress: counted.replaced().map_or(0, |count| 1 + count),
+        progress: service_tasks.replaced().map_or(0, |count| 1 + count),
         ..HealthIssue::new(name, finding)
     })
 }
 
 /// The node that has the data of a waiting task, if that node is down.
-fn down_data_node<'a>(state: &'a ClusterState, counted: &ServiceTasks) -> Option<&'a Node> {
-    let waiting = counted
+fn down_data_node<'a>(state: &'a ClusterState, service_tasks: &ServiceTasks) -> Option<&'a Node> {
+    let waiting = service_tasks
         .tasks
         .iter()
-        .filter(|task| is_wanted(task) && task.node_id.is_empty());
+        .filter(|task| should_run(task) && task.node_id.is_empty());
     let mut nodes = waiting.filter_map(|task| state.nodes.get(&task.volume_node));
     let is_taken_over = |node: &Node| {
         state
@@ -209,21 +220,21 @@ fn down_data_node<'a>(state: &'a ClusterState, counted: &ServiceTasks) -> Option
         .map(|node| &**node)
 }
 
-fn update_failed(_: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
-    let service = counted.service;
+fn update_failed(_: &ClusterState, service_tasks: &ServiceTasks) -> Option<HealthIssue> {
+    let service = service_tasks.service;
     let name = &service.spec.name;
     let status = service.update_status.as_ref()?;
     // Only an automatic rollback drops the previous spec. A manual rollback is not an issue, because the user
     // requested it.
     let is_automatic = service.previous_spec.is_none();
     let (what, message) = match status.state.as_str() {
-        _ if !counted.is_long_running() => return None,
+        _ if !service_tasks.is_long_running() => return None,
         "paused" => ("is paused", status.message.as_str()),
         "rollback_paused" => ("failed, and the rollback is paused", status.message.as_str()),
         "rollback_started" | "rollback_completed" if is_automatic => ("failed and was rolled back", ""),
         _ => return None,
     };
-    let text = match last_task_error(counted).unwrap_or(message) {
+    let text = match last_task_error(service_tasks).unwrap_or(message) {
         "" => format!("the update of service {name} {what}"),
         reason => format!("the update of service {name} {what}: {reason}"),
     };
@@ -235,19 +246,19 @@ fn update_failed(_: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue
 }
 
 /// The error of the service's newest failed task.
-fn last_task_error<'a>(counted: &ServiceTasks<'a>) -> Option<&'a str> {
-    let tasks = counted.tasks.iter().copied();
+fn last_task_error<'a>(service_tasks: &ServiceTasks<'a>) -> Option<&'a str> {
+    let tasks = service_tasks.tasks.iter().copied();
     let failed =
         tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
     // Prefer the error of a task that should still be running, because that error is the most relevant.
-    let newest = failed.max_by_key(|task| (is_wanted(task), task.status.timestamp));
+    let newest = failed.max_by_key(|task| (should_run(task), task.status.timestamp));
     newest.map(|task| task.status.err.as_str())
 }
 
 /// Reports a service whose schedule is invalid, or whose last run failed or was missed.
-fn run_failed(state: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
-    let spec = &counted.service.spec;
-    let cron = counted.service.cron.as_ref()?;
+fn run_failed(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<HealthIssue> {
+    let spec = &service_tasks.service.spec;
+    let cron = service_tasks.service.cron.as_ref()?;
     // Find the latest run that has a result. Running and skipped runs have no result.
     let has_result = |run: &&Run| ![RunState::Running, RunState::Skipped].contains(&run.state());
     let name = &spec.name;
@@ -328,9 +339,13 @@ pub fn disk_is_full(node_id: &str, name: &str, disks: &Disks) -> Option<HealthIs
     ))
 }
 
-fn certificate_expires(names: &str, certificate: &Certificate, facts: &Observations) -> Option<HealthIssue> {
+fn certificate_expires(
+    names: &str,
+    certificate: &Certificate,
+    observations: &Observations,
+) -> Option<HealthIssue> {
     let title = &certificate.name;
-    let left = certificate.not_after - facts.now;
+    let left = certificate.not_after - observations.now;
     if left >= CERT_WARN_SECS.min((certificate.not_after - certificate.not_before) / CERT_LIFETIME_DIVISOR) {
         return None;
     }
@@ -358,7 +373,7 @@ fn backup_is_missing(
     state: &ClusterState,
     node: &Node,
     group: &ConsistencyGroup,
-    facts: &Observations,
+    observations: &Observations,
 ) -> Option<HealthIssue> {
     let first = group.volumes.first()?;
     let name = node_name(node);
@@ -369,7 +384,7 @@ fn backup_is_missing(
         .map(|volume| record(state, &node.id, volume))
         .collect();
     let is_late = schedule::due_at(state, &node.id, group)
-        .is_some_and(|at| (at + schedule::GRACE_PERIOD) / SECOND < facts.now);
+        .is_some_and(|at| (at + schedule::GRACE_PERIOD) / SECOND < observations.now);
     let what = match records
         .iter()
         .flatten()
@@ -390,7 +405,7 @@ fn backup_is_missing(
         0 => format!("{what}. There is no backup yet"),
         at => format!(
             "{what}. The newest backup is {} old",
-            format_age(facts.now - at / SECOND)
+            format_age(observations.now - at / SECOND)
         ),
     };
     let remedy = format!(
@@ -405,8 +420,8 @@ fn backup_is_missing(
 fn password_is_unconfirmed(state: &ClusterState) -> Option<HealthIssue> {
     let text = "nobody has confirmed that the password of the backups is kept outside of the swarm. Without it, the backups are lost with the swarm";
     let remedy = "skep volume password; if you no longer have it: skep volume password --new";
-    let is_open = !state.backup_repository.as_ref()?.unconfirmed_password.is_empty();
-    is_open.then(|| HealthIssue::new("swarm", Finding::warning("volume-password", text, remedy)))
+    let is_unconfirmed = !state.backup_repository.as_ref()?.unconfirmed_password.is_empty();
+    is_unconfirmed.then(|| HealthIssue::new("swarm", Finding::warning("volume-password", text, remedy)))
 }
 
 fn prune_failed(state: &ClusterState) -> Option<HealthIssue> {
@@ -422,9 +437,9 @@ fn prune_failed(state: &ClusterState) -> Option<HealthIssue> {
 
 /// Reports unreachable managers. The issue is minor if the swarm could lose one more manager and keep its
 /// quorum.
-fn managers_are_unreachable(state: &ClusterState, facts: &Observations) -> Option<HealthIssue> {
-    let (count, needed) = quorum(state, &facts.reachable_managers);
-    let unreachable = managers(state).filter(|node| !facts.reachable_managers.contains(&node.raft_id));
+fn managers_are_unreachable(state: &ClusterState, observations: &Observations) -> Option<HealthIssue> {
+    let (count, needed) = quorum(state, &observations.reachable_managers);
+    let unreachable = managers(state).filter(|node| !observations.reachable_managers.contains(&node.raft_id));
     let names = unreachable.map(node_name).collect::<Vec<_>>().join(", ");
     let good = count.good;
     let all = count.all;
@@ -438,8 +453,8 @@ fn managers_are_unreachable(state: &ClusterState, facts: &Observations) -> Optio
 
 /// Warns that the feature level will soon rise automatically. After that, no node can go back to the previous
 /// version.
-fn level_rises(state: &ClusterState, facts: &Observations) -> Option<HealthIssue> {
-    let left = feature_level::auto_raise_at(state)? / 1_000_000_000 - facts.now;
+fn level_raise_is_near(state: &ClusterState, observations: &Observations) -> Option<HealthIssue> {
+    let left = feature_level::auto_raise_at(state)? / 1_000_000_000 - observations.now;
     let from = state.level();
     let to = feature_level::common_level(state);
     let hours = left.max(0) / 3600;

@@ -84,8 +84,8 @@ fn find_pin<'a>(service: &'a Service, slot: SlotKey) -> Option<&'a ImportPin> {
     (labels::flag(&service.spec.labels, AFFINITY_LABEL) != Some(false)).then_some(pin)
 }
 
-fn pin_matches(pin: &ImportPin, place: SlotKey) -> bool {
-    match place {
+fn pin_matches(pin: &ImportPin, key: SlotKey) -> bool {
+    match key {
         SlotKey::Slot(slot) => pin.slot == slot,
         SlotKey::Node(id) => pin.node_id == id,
     }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use skep_model::*;
 
 use crate::gateway::{self, bindings};
-use crate::state::{has_ended, is_wanted, networks_of};
+use crate::state::{has_ended, networks_of, should_run};
 use crate::table::{By, Indexed};
 use crate::volume_data::local::is_live;
 use crate::{placement, secret_config};
@@ -28,9 +28,9 @@ fn name_key(name: &str) -> Key<'static> {
 impl Indexed for Task {
     fn keys(&self) -> Vec<Key<'_>> {
         let mut keys = vec![key(By::Service, &self.service_id), key(By::Node, &self.node_id)];
-        let runs =
-            self.status.state() == TaskState::Running && is_wanted(self) && self.job_iteration.is_none();
-        keys.extend(runs.then(|| key(By::RunsFor, &self.service_id)));
+        let is_running =
+            self.status.state() == TaskState::Running && should_run(self) && self.job_iteration.is_none();
+        keys.extend(is_running.then(|| key(By::RunsFor, &self.service_id)));
         keys.extend(is_live(self).then(|| key(By::LiveOn, &self.node_id)));
         if !has_ended(self) {
             keys.extend(self.networks.iter().map(|on| key(By::Network, &on.network_id)));
@@ -41,7 +41,7 @@ impl Indexed for Task {
         keys.extend(mark(By::Gateway, gateway::is_gateway_task(self)));
         keys.extend(mark(
             By::Waiting,
-            self.status.state <= TaskState::Pending as i32 && is_wanted(self),
+            self.status.state <= TaskState::Pending as i32 && should_run(self),
         ));
         keys
     }

@@ -112,7 +112,7 @@ pub fn node_addresses(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &st
 }
 
 /// Returns the address ranges that a new subnet must avoid.
-pub fn taken(state: &ClusterState) -> SubnetCache {
+pub fn ranges_to_avoid(state: &ClusterState) -> SubnetCache {
     state.subnet_cache.updated(&state.nodes, &state.networks)
 }
 
@@ -131,17 +131,17 @@ impl<'a> Subnets<'a> {
     /// (10.0.0.0/8 through a VPN), because they do not show which addresses are really in use.
     pub fn overlaps(&self, node: &Node) -> Vec<String> {
         let mut warnings = BTreeMap::new();
-        for own in local_networks_of(node).filter(is_narrow_route) {
+        for local_network in local_networks_of(node).filter(is_narrow_route) {
             let first = self
                 .0
-                .partition_point(|(subnet, _)| subnet.broadcast() < own.network());
+                .partition_point(|(subnet, _)| subnet.broadcast() < local_network.network());
             for (subnet, name) in self.0[first..]
                 .iter()
-                .take_while(|(subnet, _)| overlap(subnet, &own))
+                .take_while(|(subnet, _)| overlap(subnet, &local_network))
             {
                 warnings
                     .entry(subnet)
-                    .or_insert_with(|| overlap_warning(&own, subnet, name));
+                    .or_insert_with(|| overlap_warning(&local_network, subnet, name));
             }
         }
         warnings.into_values().collect()
@@ -154,9 +154,9 @@ pub fn is_narrow_route(network: &IpNet) -> bool {
 }
 
 /// The warning and remedy for a host whose own network overlaps the subnet of a swarm network.
-pub fn overlap_warning(own: &IpNet, subnet: &IpNet, name: &str) -> String {
+pub fn overlap_warning(local_network: &IpNet, subnet: &IpNet, name: &str) -> String {
     format!(
-        "its own network {own} overlaps the swarm's network {name} ({subnet}), whose containers do not reach it: make {name} anew with another --subnet"
+        "its own network {local_network} overlaps the swarm's network {name} ({subnet}), whose containers do not reach it: make {name} anew with another --subnet"
     )
 }
 
@@ -164,7 +164,7 @@ pub fn overlap_warning(own: &IpNet, subnet: &IpNet, name: &str) -> String {
 /// If possible, also avoids the hosts' local networks and the subnets of recently removed networks.
 pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Option<IpNet> {
     let (pools, size) = pools(state, family);
-    let taken = taken(state);
+    let taken = ranges_to_avoid(state);
     let avoid: Vec<IpNet> = taken
         .used
         .keys()
@@ -192,11 +192,11 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
 /// Chooses the default subnet of the ingress network. Skips each /16 that overlaps the nodes' addresses or
 /// networks, and takes the last remaining /16 of the default pool.
 pub fn ingress_subnet(state: &ClusterState) -> String {
-    let mut avoid: Vec<IpNet> = taken(state).local.keys().copied().collect();
+    let mut avoid: Vec<IpNet> = ranges_to_avoid(state).local.keys().copied().collect();
     avoid.extend(node_addresses(state).map(|(address, _)| IpNet::from(address)));
     // A route that covers the whole pool cannot be avoided.
     avoid.retain(|net| net.prefix_len() > 8);
-    let candidates = (0..=255).rev().map(|part| format!("10.{part}.0.0/16"));
+    let candidates = (0..=255).rev().map(|octet| format!("10.{octet}.0.0/16"));
     let free = |text: &String| {
         let subnet = text.parse::<IpNet>();
         subnet.is_ok_and(|subnet| !avoid.iter().any(|other| overlap(&subnet, other)))
@@ -214,8 +214,11 @@ fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
         // Each swarm has its own range of unique local addresses: fd00::/8 followed by 40 random bits (RFC
         // 4193, 3.2.2).
         let random = cluster.map_or(0, |c| c.mesh_seed) & ((1 << 40) - 1);
-        let own = Ipv6Addr::from(0xfd_u128 << 120 | u128::from(random) << 80);
-        return (Ipv6Net::new(own, 48).map(IpNet::V6).into_iter().collect(), 64);
+        let ula_prefix = Ipv6Addr::from(0xfd_u128 << 120 | u128::from(random) << 80);
+        return (
+            Ipv6Net::new(ula_prefix, 48).map(IpNet::V6).into_iter().collect(),
+            64,
+        );
     }
     let pools = match cluster.map(|c| &c.default_address_pools) {
         Some(pools) if !pools.is_empty() => pools.iter().filter_map(|p| p.parse().ok()).collect(),
@@ -255,9 +258,9 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
 }
 
 /// The `(protocol, port)` pairs that `publisher` cannot publish. A port is taken if another service publishes it in host mode. It is also taken if another service publishes it on the same floating IPs as `publisher`.
-pub fn used_ports(state: &ClusterState, own: &Service) -> BTreeSet<(i32, u32)> {
-    let scope = scope_of(own);
-    let others = state.services.values().filter(|s| s.id != own.id);
+pub fn used_ports(state: &ClusterState, publisher: &Service) -> BTreeSet<(i32, u32)> {
+    let scope = scope_of(publisher);
+    let others = state.services.values().filter(|s| s.id != publisher.id);
     let taken = |service: &'_ Service| {
         let same = scope_of(service) == scope;
         let taken =

@@ -88,7 +88,7 @@ impl Entry<'_> {
         }
         let Some(label) = find(key) else {
             return Err(match suggestion(key) {
-                Some(known) => format!("unknown label {key} (did you mean {known}?)"),
+                Some(suggested) => format!("unknown label {key} (did you mean {suggested}?)"),
                 None => format!("unknown label {key} (docs/reference/labels.md lists all labels)"),
             });
         };
@@ -120,8 +120,8 @@ impl Entry<'_> {
     fn misspelled_prefix(self) -> Option<String> {
         let (prefix, rest) = self.key.split_once('.')?;
         let is_close = prefix.len() <= PREFIX.len() && osa_distance(prefix, "skep") == 1;
-        let known = is_close.then(|| format!("{PREFIX}{rest}"))?;
-        find(&known).map(|_| format!("label {} has no effect (did you mean {known}?)", self.key))
+        let suggested = is_close.then(|| format!("{PREFIX}{rest}"))?;
+        find(&suggested).map(|_| format!("label {} has no effect (did you mean {suggested}?)", self.key))
     }
 }
 
@@ -132,15 +132,16 @@ fn suggestion(key: &str) -> Option<String> {
     }
     let key = key.to_ascii_lowercase();
     let name_and_option = key.splitn(4, '.').nth(3).unwrap_or("NAME.OPTION");
-    let known = LABELS
+    let candidate = LABELS
         .iter()
         .map(|label| label.name.replace('*', name_and_option));
-    let scored = known.map(|known| (osa_distance(&key, &known), known));
-    let similar = scored.filter(|(distance, known)| {
+    let scored = candidate.map(|candidate| (osa_distance(&key, &candidate), candidate));
+    let similar = scored.filter(|(distance, candidate)| {
         *distance <= key.len() / 4
-            || (!known.starts_with("skep.http.") && known.rsplit('.').next() == key.rsplit('.').next())
+            || (!candidate.starts_with("skep.http.")
+                && candidate.rsplit('.').next() == key.rsplit('.').next())
     });
-    similar.min().map(|(_, known)| known)
+    similar.min().map(|(_, candidate)| candidate)
 }
 
 /// Describes the labels that have no effect.

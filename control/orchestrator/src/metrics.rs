@@ -76,7 +76,7 @@ pub fn service_publishing(state: &ClusterState, port: u16) -> Option<&str> {
     let mut services = state.services.values();
     let publishes = |service: &&std::sync::Arc<Service>| {
         let mut ports = service.ports.iter();
-        ports.any(|one| one.published_port == u32::from(port) && one.protocol() == Protocol::Tcp)
+        ports.any(|config| config.published_port == u32::from(port) && config.protocol() == Protocol::Tcp)
     };
     services.find(publishes).map(|service| service.spec.name.as_str())
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use skep_model::api::status::{Count, Overview};
 use skep_model::{Node, NodeState, RestartCondition, Service, ServiceMode, Task, TaskState};
 
-use crate::state::{By, ClusterState, is_completed, is_job, is_wanted, occupies_slot};
+use crate::state::{By, ClusterState, is_completed, is_job, occupies_slot, should_run};
 
 /// The task counts that `docker service ls` shows in the column REPLICAS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -54,7 +54,7 @@ impl<'a> ServiceTasks<'a> {
         let present = tasks.iter().filter(|task| task.job_iteration == iteration);
         let count = |counts: fn(&Task) -> bool| present.clone().filter(|task| counts(task)).count() as u64;
         let status = ServiceStatus {
-            running_tasks: count(|task| task.status.state() == TaskState::Running && is_wanted(task)),
+            running_tasks: count(|task| task.status.state() == TaskState::Running && should_run(task)),
             desired_tasks: match &service.spec.mode {
                 Some(ServiceMode::Replicated(mode)) if service.cron.is_none() => mode.replicas.unwrap_or(1),
                 Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent,
@@ -96,9 +96,9 @@ impl<'a> ServiceTasks<'a> {
     /// The number of tasks that the current update has replaced, or `None` if no update is in progress.
     pub fn replaced(&self) -> Option<u64> {
         let update = self.service.update_status.as_ref()?;
-        let is_new = |task: &&&Task| is_wanted(task) && task.spec_version == self.service.spec_version;
-        let runs = ["updating", "rollback_started"].contains(&update.state.as_str());
-        runs.then(|| self.tasks.iter().filter(is_new).count() as u64)
+        let is_new = |task: &&&Task| should_run(task) && task.spec_version == self.service.spec_version;
+        let is_updating = ["updating", "rollback_started"].contains(&update.state.as_str());
+        is_updating.then(|| self.tasks.iter().filter(is_new).count() as u64)
     }
 }
 
@@ -130,12 +130,12 @@ pub fn quorum(state: &ClusterState, reachable: &BTreeSet<u64>) -> (Count, u64) {
 
 /// Counts nodes, managers, services and tasks. `reachable` holds the Raft ids of the managers that respond.
 pub fn overview(state: &ClusterState, reachable: &BTreeSet<u64>) -> Overview {
-    let steady = services(state).into_iter().filter(ServiceTasks::is_long_running);
-    let count = |counted: ServiceTasks| Count {
-        good: counted.status.running_tasks,
-        all: counted.expected_tasks(),
+    let long_running = services(state).into_iter().filter(ServiceTasks::is_long_running);
+    let count = |service_tasks: ServiceTasks| Count {
+        good: service_tasks.status.running_tasks,
+        all: service_tasks.expected_tasks(),
     };
-    let counts: Vec<Count> = steady.map(count).collect();
+    let counts: Vec<Count> = long_running.map(count).collect();
     Overview {
         nodes: Count::tally(members(state), |node| node.state() == NodeState::Ready),
         managers: quorum(state, reachable).0,

@@ -120,7 +120,7 @@ fn allocate(round: &mut Round, waiting: &[&Task]) {
     if waiting.is_empty() {
         return;
     }
-    let mut book = AddressAllocator::new(round.state, round.now);
+    let mut allocator = AddressAllocator::new(round.state, round.now);
     for task in waiting {
         let networks: Option<Vec<&Network>> = task
             .networks
@@ -128,9 +128,9 @@ fn allocate(round: &mut Round, waiting: &[&Task]) {
             .map(|n| round.state.networks.get(&n.network_id).map(|n| &**n))
             .collect();
         let Some(networks) = networks else { continue };
-        if book.has_free_addresses(networks.iter().copied()) {
+        if allocator.has_free_addresses(networks.iter().copied()) {
             for network in networks {
-                book.allocate(network);
+                allocator.allocate(network);
             }
             round.add_step(TaskAction::Allocate(task.id.clone()));
         }
@@ -139,7 +139,7 @@ fn allocate(round: &mut Round, waiting: &[&Task]) {
         .state
         .quarantined
         .values()
-        .filter(|quarantine| quarantine.is_held() && quarantine.until > round.now)
+        .filter(|quarantine| quarantine.is_reserved() && quarantine.until > round.now)
         .map(|quarantine| quarantine.until)
         .min();
     if let Some(until) = quarantine {

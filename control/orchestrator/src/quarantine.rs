@@ -22,7 +22,7 @@ pub struct Quarantine {
     pub until: Timestamp,
     /// The node on which a container may still use the address. If this id is set, the address is never
     /// reused before `until`.
-    pub held_on: String,
+    pub reserved_on: String,
 }
 
 impl Quarantine {
@@ -30,20 +30,20 @@ impl Quarantine {
     pub fn free(now: Timestamp) -> Quarantine {
         Quarantine {
             until: now + QUARANTINE_PERIOD,
-            held_on: String::new(),
+            reserved_on: String::new(),
         }
     }
 
     /// The restrictions for an address whose last container may still run on the given node.
-    pub fn held(node_id: &str, until: Timestamp) -> Quarantine {
+    pub fn reserved(node_id: &str, until: Timestamp) -> Quarantine {
         Quarantine {
             until,
-            held_on: node_id.to_string(),
+            reserved_on: node_id.to_string(),
         }
     }
 
-    pub fn is_held(&self) -> bool {
-        !self.held_on.is_empty()
+    pub fn is_reserved(&self) -> bool {
+        !self.reserved_on.is_empty()
     }
 }
 
@@ -98,8 +98,8 @@ impl QuarantinedAddresses {
 
     /// Removes the addresses whose quarantine has ended.
     pub fn expire(&mut self, now: Timestamp) {
-        let over = self.by_expiry.keys().take_while(|(until, _)| *until <= now);
-        for key in over.map(|(_, key)| key.clone()).collect::<Vec<_>>() {
+        let expired = self.by_expiry.keys().take_while(|(until, _)| *until <= now);
+        for key in expired.map(|(_, key)| key.clone()).collect::<Vec<_>>() {
             self.remove(&key);
         }
     }
@@ -110,9 +110,9 @@ impl QuarantinedAddresses {
             .by_expiry
             .iter_from(|(end, _)| *end <= until)
             .map(|((_, key), ())| key);
-        let held = later.filter(|key| self.all[*key].held_on == node_id);
-        for key in held.cloned().collect::<Vec<_>>() {
-            self.insert(key, Quarantine::held(node_id, until));
+        let reserved = later.filter(|key| self.all[*key].reserved_on == node_id);
+        for key in reserved.cloned().collect::<Vec<_>>() {
+            self.insert(key, Quarantine::reserved(node_id, until));
         }
     }
 }

@@ -25,7 +25,7 @@ pub struct Host {
     pub manager_address: String,
     pub description: NodeDescription,
     /// The highest feature level that the host's version of Skep supports.
-    pub newest_level: u32,
+    pub max_level: u32,
 }
 
 /// Makes `host` the only manager in the backup's state. `key` is the digest of the host's new public key. `proof_key` must be random.
@@ -33,14 +33,14 @@ pub fn take_over(
     backup: Backup,
     host: &Host,
     key: Vec<u8>,
-    seen_key: Vec<u8>,
+    proof_key: Vec<u8>,
     now: Timestamp,
 ) -> Result<ClusterState, BackupError> {
     let mut state = backup.state;
     let change = Change::ForceNewCluster(ForceNewCluster {
         node_id: backup.node_id.clone(),
         manager_address: host.manager_address.clone(),
-        commit_proof_key: seen_key,
+        commit_proof_key: proof_key,
         after_generation: 0,
     });
     let command = Command {
@@ -76,7 +76,7 @@ pub fn take_over(
     node.address.clone_from(&host.address);
     node.data_path_address.clone_from(&host.data_path_address);
     node.description = Some(host.description.clone());
-    node.max_level = host.newest_level;
+    node.max_level = host.max_level;
     (node.key, node.previous_key) = (key, Vec::new());
     node.trust_digest = root_ca::digest(&root_ca::trusted(cluster));
     node.issuer_digest = root_ca::digest(root_ca::signing(cluster));

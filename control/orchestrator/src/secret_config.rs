@@ -81,17 +81,17 @@ pub fn references(spec: &ContainerSpec) -> impl Iterator<Item = (PayloadKind, &P
 /// manager/controlapi/service.go `checkSecretExistence`).
 pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<(), Rejection> {
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
-        let is_there = |r: &PayloadReference| {
+        let exists = |r: &PayloadReference| {
             let found = state.payloads(kind).get(&r.id);
             found.is_some_and(|p| p.spec.name == r.name)
         };
         let missing: Vec<&str> = references(spec)
-            .filter(|(k, r)| *k == kind && !is_there(r))
+            .filter(|(k, r)| *k == kind && !exists(r))
             .map(|(_, r)| r.name.as_str())
             .collect();
         if !missing.is_empty() {
-            let many = if missing.len() == 1 { "" } else { "s" };
-            let text = format!("{}{many} not found: {}", kind.as_str(), missing.join(", "));
+            let plural = if missing.len() == 1 { "" } else { "s" };
+            let text = format!("{}{plural} not found: {}", kind.as_str(), missing.join(", "));
             return Err(invalid(text));
         }
     }

@@ -81,7 +81,7 @@ impl<K, V> SharedMap<K, V> {
         loop {
             match &*links.get(position(links, prefix, key))?.node {
                 Node::Entry(found, value) => return (found.borrow() == key).then_some(value),
-                Node::Branch(below) => links = below,
+                Node::Branch(children) => links = children,
             }
         }
     }
@@ -105,7 +105,7 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
             let at = position(links, key.prefix(), key);
             match Arc::make_mut(&mut links[at].node) {
                 Node::Entry(_, value) => return Some(value),
-                Node::Branch(below) => links = below,
+                Node::Branch(children) => links = children,
             }
         }
     }
@@ -163,8 +163,8 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
         result
     }
 
-    pub fn retain(&mut self, mut keeps: impl FnMut(&K, &V) -> bool) {
-        for (key, _) in self.clone().iter().filter(|(key, value)| !keeps(key, value)) {
+    pub fn retain(&mut self, mut predicate: impl FnMut(&K, &V) -> bool) {
+        for (key, _) in self.clone().iter().filter(|(key, value)| !predicate(key, value)) {
             self.remove(key);
         }
     }
@@ -185,22 +185,22 @@ impl<K: Ord, T> SharedMap<K, Arc<T>> {
                     (None, None) => return None,
                     (Some(_), None) => Ordering::Less,
                     (None, Some(_)) => Ordering::Greater,
-                    (Some(before), Some(now)) if Arc::ptr_eq(&before.node, &now.node) => {
+                    (Some(before), Some(after)) if Arc::ptr_eq(&before.node, &after.node) => {
                         #[cfg(test)]
                         SKIPS.set(SKIPS.get() + 1);
                         (old.links, new.links) = (&old.links[1..], &new.links[1..]);
                         continue;
                     }
                     _ if old.descend() | new.descend() => continue,
-                    (Some(before), Some(now)) => before.last_entry().0.cmp(now.last_entry().0),
+                    (Some(before), Some(after)) => before.last_entry().0.cmp(after.last_entry().0),
                 };
                 let before = order.is_le().then(|| old.next()).flatten();
-                let now = order.is_ge().then(|| new.next()).flatten();
+                let after = order.is_ge().then(|| new.next()).flatten();
                 if !before
-                    .zip(now)
-                    .is_some_and(|((_, before), (_, now))| Arc::ptr_eq(before, now))
+                    .zip(after)
+                    .is_some_and(|((_, before), (_, after))| Arc::ptr_eq(before, after))
                 {
-                    return Some((before.or(now)?.0, before.unzip().1, now.unzip().1));
+                    return Some((before.or(after)?.0, before.unzip().1, after.unzip().1));
                 }
             }
         })

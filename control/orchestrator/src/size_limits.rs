@@ -33,7 +33,7 @@ const MAX_LOCAL_NETWORKS: usize = 1000;
 /// # Errors
 /// The change is too large for its kind.
 pub fn check(change: &Change) -> Result<(), Rejection> {
-    let (what, limit, description) = match change {
+    let (subject, limit, description) = match change {
         Change::CreateNode(c) => (
             "node's description",
             MAX_REPORT_BYTES,
@@ -48,7 +48,7 @@ pub fn check(change: &Change) -> Result<(), Rejection> {
     let bytes = change.encoded_len();
     if bytes > limit {
         return Err(invalid(format!(
-            "the {what} is too large: it has {bytes} bytes, and the limit is {limit}"
+            "the {subject} is too large: it has {bytes} bytes, and the limit is {limit}"
         )));
     }
     match description.map_or(0, |description| description.local_networks.len()) {
@@ -68,11 +68,11 @@ pub fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
             "the service asks for {tasks} tasks at a time, and the limit is {MAX_TASKS}"
         )));
     }
-    let each = spec.encoded_len() as u64;
-    if tasks * each > MAX_TASKS_BYTES {
-        let max_tasks = MAX_TASKS_BYTES / each;
+    let spec_size = spec.encoded_len() as u64;
+    if tasks * spec_size > MAX_TASKS_BYTES {
+        let max_tasks = MAX_TASKS_BYTES / spec_size;
         return Err(invalid(format!(
-            "the service asks for {tasks} tasks at a time, and a spec of {each} bytes allows {max_tasks}"
+            "the service asks for {tasks} tasks at a time, and a spec of {spec_size} bytes allows {max_tasks}"
         )));
     }
     Ok(())

@@ -81,7 +81,7 @@ struct QuarantineRecord {
     #[prost(int64, tag = "3")]
     until: Timestamp,
     #[prost(string, tag = "4")]
-    held_on: String,
+    reserved_on: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -101,7 +101,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
             network_id: network_id.clone(),
             address: (*address).into(),
             until: quarantine.until,
-            held_on: quarantine.held_on.clone(),
+            reserved_on: quarantine.reserved_on.clone(),
         });
     let mut bytes = Snapshot {
         format: FORMAT_VERSION,
@@ -169,7 +169,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
             .map(|r| {
                 let quarantine = Quarantine {
                     until: r.until,
-                    held_on: r.held_on,
+                    reserved_on: r.reserved_on,
                 };
                 ((r.network_id, r.address.net()), quarantine)
             })
@@ -193,9 +193,9 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
 
 /// Deduplicates the specs of tasks that belong to the same version of a service. A snapshot stores a copy in each task.
 fn share_specs(tasks: &mut [Task]) {
-    let mut firsts = BTreeMap::new();
+    let mut shared_specs = BTreeMap::new();
     for task in tasks {
-        let first = firsts.entry((&task.service_id, task.spec_version));
+        let first = shared_specs.entry((&task.service_id, task.spec_version));
         let (spec, service) = first.or_insert_with(|| (task.spec.clone(), task.service.clone()));
         task.spec.share_with(spec);
         task.service.share_with(service);

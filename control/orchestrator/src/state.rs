@@ -209,7 +209,7 @@ pub fn slot_key_of(task: &Task) -> SlotKey<'_> {
 }
 
 /// Whether the task should run, which means that it has not been asked to stop. Its desired state is then at most RUNNING (at most COMPLETE for a job).
-pub fn is_wanted(task: &Task) -> bool {
+pub fn should_run(task: &Task) -> bool {
     task.desired_state <= TaskState::Complete as i32
 }
 
@@ -227,7 +227,7 @@ pub fn is_completed(task: &Task) -> bool {
 /// Whether the task occupies its slot, so that no other task may be created there. In a global service, the
 /// task occupies its node.
 pub fn occupies_slot(task: &Task) -> bool {
-    is_wanted(task) && !is_completed(task)
+    should_run(task) && !is_completed(task)
 }
 
 /// Whether the task has ended, which means that its observed state is past RUNNING.
@@ -253,13 +253,13 @@ pub fn observed_state(task: &Task) -> i32 {
 /// Whether the task still holds its IP addresses. A task loses them when it ends, or when it is cancelled
 /// before it gets a node.
 pub fn holds_addresses(task: &Task) -> bool {
-    !has_ended(task) && (is_wanted(task) || is_assigned(task))
+    !has_ended(task) && (should_run(task) || is_assigned(task))
 }
 
 /// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is absent, `Some(true)` if it is draining, and `Some(false)` otherwise. The tables hold only running tasks on nodes that are not down. A task that was asked to stop before it ran is never added. DNS also has some starting tasks: see [`TaskStatus::resolves_early`].
 pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
     let runs = observed_state(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
-    let draining = !is_wanted(task) || is_evicted(task);
+    let draining = !should_run(task) || is_evicted(task);
     let is_listed = runs && (!draining || task.withdrawn_at != 0);
     // An unhealthy task drains too, because it is about to be stopped.
     is_listed.then_some(draining || task.status.unhealthy)

@@ -119,11 +119,11 @@ impl<T: Indexed> Table<T> {
     pub fn insert(&mut self, id: String, record: Arc<T>) -> Option<Arc<T>> {
         let old = self.records.insert(id.clone(), record.clone());
         let before = old.as_ref().map_or_else(Vec::new, |old| old.keys());
-        let now = record.keys();
-        for (by, text) in before.iter().filter(|key| !now.contains(key)) {
+        let after = record.keys();
+        for (by, text) in before.iter().filter(|key| !after.contains(key)) {
             self.index.remove(&key(*by, text, &id));
         }
-        for (by, text) in now
+        for (by, text) in after
             .iter()
             .filter(|key| key.0.holds_objects() || !before.contains(key))
         {
@@ -154,12 +154,12 @@ impl<T: Indexed> Table<T> {
         *self = Table::default();
     }
 
-    pub fn retain(&mut self, mut keeps: impl FnMut(&String, &Arc<T>) -> bool) {
+    pub fn retain(&mut self, mut predicate: impl FnMut(&String, &Arc<T>) -> bool) {
         for (id, _) in self
             .records
             .clone()
             .iter()
-            .filter(|(id, record)| !keeps(id, record))
+            .filter(|(id, record)| !predicate(id, record))
         {
             self.remove(id);
         }
@@ -262,8 +262,8 @@ impl<T: Indexed> Extend<(String, Arc<T>)> for Table<T> {
 impl<T: PartialEq> PartialEq for Table<T> {
     fn eq(&self, other: &Self) -> bool {
         let is_fresh = |(key, record): (&Key, &Option<Arc<T>>)| {
-            let own = self.get(&*key.id);
-            own.is_some_and(|own| record.as_ref().is_none_or(|record| Arc::ptr_eq(own, record)))
+            let stored = self.get(&*key.id);
+            stored.is_some_and(|stored| record.as_ref().is_none_or(|record| Arc::ptr_eq(stored, record)))
         };
         self.records == other.records
             && self.index.keys().eq(other.index.keys())

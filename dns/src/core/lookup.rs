@@ -65,7 +65,7 @@ pub fn lookup(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> L
         TableQuery::Reverse(address) => find_address(table, client, *address),
     };
     match found {
-        Some(answer) => answer,
+        Some(result) => result,
         None if may_forward => LookupResult::Forward,
         None => LookupResult::NxDomain,
     }
@@ -81,7 +81,7 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: QueryKind, seed: 
     let split = name
         .rmatch_indices('.')
         .map(|(at, _)| (&name[..at], Some(&name[at + 1..])));
-    let mut known = false;
+    let mut name_exists = false;
     for (name, network) in unsplit.chain(split) {
         let linked = client.networks.iter().filter_map(|id| {
             let target = client.links.get(id)?.get(name)?;
@@ -94,14 +94,14 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: QueryKind, seed: 
             let Some(mut addresses) = addresses_of(zone, client, name) else {
                 continue;
             };
-            known = true;
+            name_exists = true;
             addresses.retain(|address| matches_kind(kind, address));
             if !addresses.is_empty() {
                 shuffle(&mut addresses, seed);
                 return Some(LookupResult::Addresses(addresses));
             }
         }
-        if known {
+        if name_exists {
             return Some(LookupResult::NoData);
         }
     }

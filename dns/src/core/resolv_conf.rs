@@ -14,9 +14,9 @@ pub fn parse_nameservers(resolv_conf: &str) -> Vec<SocketAddr> {
     resolv_conf
         .lines()
         .filter_map(|line| {
-            let mut words = line.split_whitespace();
-            words.next().filter(|word| *word == "nameserver")?;
-            words.next()?.parse::<IpAddr>().ok()
+            let mut fields = line.split_whitespace();
+            fields.next().filter(|field| *field == "nameserver")?;
+            fields.next()?.parse::<IpAddr>().ok()
         })
         // 0.0.0.0 means this host (RFC 1122 section 3.2.1.3).
         .map(|address| {

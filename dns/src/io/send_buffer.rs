@@ -10,12 +10,12 @@ use nix::errno::Errno;
 use nix::sys::socket::{setsockopt, sockopt};
 
 /// The buffer size in bytes. The kernel doubles the value. The result exceeds the combined queues of all neighbours in a /24 (`unres_qlen_bytes` each). Memory is used only while replies wait.
-const SIZE: usize = 32 << 20;
+const SEND_BUFFER_SIZE: usize = 32 << 20;
 
 /// Enlarges the socket's send buffer. A process without `CAP_NET_ADMIN` gets at most `net.core.wmem_max`.
 pub fn enlarge(socket: &impl AsFd) -> io::Result<()> {
-    match setsockopt(socket, sockopt::SndBufForce, &SIZE) {
-        Err(Errno::EPERM) => Ok(setsockopt(socket, sockopt::SndBuf, &SIZE)?),
+    match setsockopt(socket, sockopt::SndBufForce, &SEND_BUFFER_SIZE) {
+        Err(Errno::EPERM) => Ok(setsockopt(socket, sockopt::SndBuf, &SEND_BUFFER_SIZE)?),
         forced => Ok(forced?),
     }
 }

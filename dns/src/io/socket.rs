@@ -68,13 +68,13 @@ impl Target<'_> {
 /// Opens a socket in the container's namespace. This uses a short-lived thread, because a thread stays in the
 /// namespace that it has entered. The socket stays in that namespace too.
 async fn open_in_namespace(server: &ContainerResolver, kind: SockType) -> io::Result<OwnedFd> {
-    let (sender, made) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let server = server.clone();
     thread::Builder::new()
         .name("dns-inside".to_string())
         // A send error is ignored: the receiver is gone if the query has timed out.
         .spawn(move || drop(sender.send(enter_and_open(&server, kind))))?;
-    made.await.map_err(io::Error::other)?
+    receiver.await.map_err(io::Error::other)?
 }
 
 fn enter_and_open(server: &ContainerResolver, kind: SockType) -> io::Result<OwnedFd> {

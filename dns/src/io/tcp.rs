@@ -40,8 +40,8 @@ pub async fn serve(
         let service = Arc::clone(&service);
         let stop = stop.clone();
         async move {
-            let answering = serve_connection(stream, client, &slot, &service, &stop);
-            if let Some(Err(error)) = slot.run_until_evicted(answering).await {
+            let serving = serve_connection(stream, client, &slot, &service, &stop);
+            if let Some(Err(error)) = slot.run_until_evicted(serving).await {
                 debug!(%client, error = %chain(&error), "a DNS connection ended");
             }
         }

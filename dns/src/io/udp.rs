@@ -90,9 +90,9 @@ fn handle_batch(
                 send(socket, client, &reply);
                 replies.put(&table, address, query, &reply);
             }
-            Resolution::Pending(query_bytes) => {
+            Resolution::Pending(pending_query) => {
                 let socket = Arc::clone(socket);
-                pending.spawn(async move { send(&socket, client, &query_bytes.finish().await) });
+                pending.spawn(async move { send(&socket, client, &pending_query.finish().await) });
             }
         }
     }

@@ -63,7 +63,7 @@ pub enum UpstreamError {
 pub struct Upstream {
     servers: watch::Receiver<Vec<SocketAddr>>,
     /// This server's own address. It is never queried, even if it is listed as an upstream.
-    own: SocketAddr,
+    local_addr: SocketAddr,
     cache: Mutex<ServerCache>,
     started: Instant,
     slots: FairLimiter,
@@ -94,10 +94,10 @@ enum UdpOutcome {
 }
 
 impl Upstream {
-    pub fn new(servers: watch::Receiver<Vec<SocketAddr>>, own: SocketAddr) -> Self {
+    pub fn new(servers: watch::Receiver<Vec<SocketAddr>>, local_addr: SocketAddr) -> Self {
         Self {
             servers,
-            own,
+            local_addr,
             cache: Mutex::new(ServerCache::new(Vec::new())),
             started: Instant::now(),
             slots: FairLimiter::new(PENDING_LIMITS),
@@ -137,7 +137,7 @@ impl Upstream {
         let mut last = Err(UpstreamError::NoServer);
         let servers = self.lock_cache().servers.clone();
         for server_timeout in ROUND_TIMEOUTS {
-            for &server in servers.iter().filter(|server| **server != self.own) {
+            for &server in servers.iter().filter(|server| **server != self.local_addr) {
                 let until = end.min(Instant::now() + server_timeout);
                 let response = timeout_at(until, exchange(Target::Host(server), request)).await;
                 match response.unwrap_or(Err(UpstreamError::Timeout { server })) {

@@ -22,7 +22,7 @@ use skep_common::{FileError, chain};
 use skep_ebpf_common::{Config, DropReason, LAYOUT};
 
 use crate::core::contents::{Contents, contents};
-use crate::core::slots::Written;
+use crate::core::slots::ArrayContents;
 use crate::core::sockets::local_addresses;
 use crate::io::attach_point::{AttachError, AttachPoint, Hook};
 use crate::io::cgroup::Group;
@@ -76,7 +76,7 @@ pub struct Build {
 
 impl Build {
     /// The build that is embedded in this crate.
-    pub const THIS: Self = Self {
+    pub const EMBEDDED: Self = Self {
         layout: LAYOUT,
         object: OBJECT,
     };
@@ -104,7 +104,7 @@ pub struct Datapath {
     /// The layout whose programs keep forwarding until the first sync has filled the new maps.
     previous: Option<PreviousLayout>,
     /// The task lists and rows in the kernel. This is empty after a restart, so the first sync rewrites them.
-    written: Written,
+    written: ArrayContents,
     /// Lets a [`Watch`] detect that this value was dropped.
     alive_token: Arc<()>,
 }
@@ -132,7 +132,7 @@ impl Datapath {
     /// # Errors
     /// See [`Datapath::open`].
     pub fn open_at(config: DatapathConfig, hook: Hook) -> Result<Self, DatapathError> {
-        Self::open_build(config, hook, Build::THIS)
+        Self::open_build(config, hook, Build::EMBEDDED)
     }
 
     /// Like [`Datapath::open_at`], but with the programs of another build. Upgrade tests use this.
@@ -176,7 +176,7 @@ impl Datapath {
             sockets: BTreeSet::new(),
             older,
             previous,
-            written: Written::default(),
+            written: ArrayContents::default(),
             alive_token: Arc::default(),
         };
         datapath.take_over()?;
@@ -221,8 +221,8 @@ impl Datapath {
     }
 
     fn add(&mut self, desired: &Contents) -> Result<usize, DatapathError> {
-        let own = desired.nodes.get(&self.config.node_index);
-        let underlay = own.and_then(|own| own.underlay.to_v4());
+        let local_node = desired.nodes.get(&self.config.node_index);
+        let underlay = local_node.and_then(|local_node| local_node.underlay.to_v4());
         self.maps.set_own_underlay(underlay.unwrap_or(0))?;
         Ok(self.maps.contents.add(desired)?)
     }
@@ -362,13 +362,13 @@ fn source<'a>(
         pins,
         max_flows,
         gated: previous.is_some(),
-        flows_of: previous.and_then(PreviousLayout::flows).map(PathBuf::as_path),
+        previous_flows: previous.and_then(PreviousLayout::flows).map(PathBuf::as_path),
     }
 }
 
 /// Removes the pinned maps after a failed load, unless attached programs use them.
 fn discard(pins: &Path) {
-    let unused = attach::attachments(pins).is_ok_and(|placed| placed.is_empty());
+    let unused = attach::attachments(pins).is_ok_and(|attachments| attachments.is_empty());
     if unused {
         for error in bpffs::clear(pins) {
             tracing::warn!(error = %chain(&error), "maps without programs stay");

@@ -272,19 +272,19 @@ pub struct SyncReport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SocketProblem {
     /// Local processes cannot reach published ports on loopback or on the node's addresses.
-    NotDialed(String),
+    NoLocalAccess(String),
     /// Other processes can bind published ports while the agent is down.
-    NotGuarded(String),
+    NoBindGuard(String),
 }
 
 impl fmt::Display for SocketProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SocketProblem::NotDialed(reason) => write!(
+            SocketProblem::NoLocalAccess(reason) => write!(
                 f,
                 "published ports do not answer this node's own processes, neither on the loopback nor on its addresses: {reason}"
             ),
-            SocketProblem::NotGuarded(reason) => write!(
+            SocketProblem::NoBindGuard(reason) => write!(
                 f,
                 "only the agent's sockets keep other processes from published ports: {reason}"
             ),

@@ -132,8 +132,8 @@ impl Controller {
             Policy::Blocked(_) => return IDLE_INTERVAL,
         };
         self.table = routing_table(&state, self.table.as_ref());
-        let wanted = self.table.as_ref().map(desired_certificates).unwrap_or_default();
-        let view = PassContext {
+        let desired = self.table.as_ref().map(desired_certificates).unwrap_or_default();
+        let context = PassContext {
             inventory: read_inventory(&state, &mut self.parse_cache),
             applied_index: gateway_applied_index(&state, &self.manager.applied_indexes()),
             server,
@@ -143,17 +143,17 @@ impl Controller {
         let renewals = self.renewals.clone();
         let attempts = self
             .attempts
-            .get_or_insert_with(|| rate_limit::recover_attempts(&view.inventory, &wanted));
-        attempts.retain(|attempt| attempt.is_in_window(view.now));
+            .get_or_insert_with(|| rate_limit::recover_attempts(&context.inventory, &desired));
+        attempts.retain(|attempt| attempt.is_in_window(context.now));
         let attempts = attempts.clone();
         let steps = plan(&PlanInput {
-            now: view.now,
-            server: view.server.as_ref().map(|server| server.url.as_str()),
-            desired: &wanted,
+            now: context.now,
+            server: context.server.as_ref().map(|server| server.url.as_str()),
+            desired: &desired,
             attempts: &attempts,
-            inventory: &view.inventory,
+            inventory: &context.inventory,
             renewals: &renewals,
-            applied_index: view.applied_index,
+            applied_index: context.applied_index,
         });
         let is_busy = steps
             .iter()
@@ -164,35 +164,35 @@ impl Controller {
             RENEWAL_QUERY_INTERVAL
         };
         for step in steps {
-            if let Err(error) = self.execute(&view, step).await {
+            if let Err(error) = self.execute(&context, step).await {
                 tracing::warn!(error = %chain(&error), "a step towards a certificate");
             }
         }
-        self.next_delay(&view, is_busy, max_delay)
+        self.next_delay(&context, is_busy, max_delay)
     }
 
-    fn next_delay(&self, view: &PassContext, is_busy: bool, max_delay: Duration) -> Duration {
+    fn next_delay(&self, context: &PassContext, is_busy: bool, max_delay: Duration) -> Duration {
         let backoff = self.backoff_until.saturating_duration_since(Instant::now());
         if is_busy {
             return backoff.max(BUSY_INTERVAL);
         }
-        let next = view
+        let next = context
             .inventory
             .orders
             .iter()
-            .map(|order| order.progress.next_at - view.now);
+            .map(|order| order.progress.next_at - context.now);
         let next = next.filter_map(|seconds| u64::try_from(seconds).ok()).min();
         next.map_or(IDLE_INTERVAL, Duration::from_secs)
             .clamp(BUSY_INTERVAL, max_delay)
     }
 
-    async fn execute(&mut self, view: &PassContext, step: Step<'_>) -> Result<(), StepError> {
+    async fn execute(&mut self, context: &PassContext, step: Step<'_>) -> Result<(), StepError> {
         if let Step::Remove { kind, id, reason } = step {
             self.next_poll.remove(id);
             self.propagated.remove(id);
-            return Ok(self.store.remove(&view.state, kind, id, reason).await?);
+            return Ok(self.store.remove(&context.state, kind, id, reason).await?);
         }
-        let Some(server) = view
+        let Some(server) = context
             .server
             .as_ref()
             .filter(|_| Instant::now() >= self.backoff_until)
@@ -201,15 +201,15 @@ impl Controller {
         };
         match step {
             Step::Remove { .. } => Ok(()),
-            Step::Begin { names } => self.begin(&names, &Progress::new(&server.url)).await,
+            Step::Begin { names } => self.create_order(&names, &Progress::new(&server.url)).await,
             Step::Split { order, parts } => {
                 for (names, progress) in &parts {
-                    self.begin(names, progress).await?;
+                    self.create_order(names, progress).await?;
                 }
                 let reason = "its names are ordered apart";
                 Ok(self
                     .store
-                    .remove(&view.state, PayloadKind::Secret, &order.id, reason)
+                    .remove(&context.state, PayloadKind::Secret, &order.id, reason)
                     .await?)
             }
             Step::Place {
@@ -223,12 +223,12 @@ impl Controller {
                     names: order.names.clone(),
                 });
                 self.next_poll.remove(&order.id);
-                let placed = self.place(view, server, &order.names, replaces).await;
+                let placed = self.place_order(context, server, &order.names, replaces).await;
                 match placed {
                     Ok(url) => Ok(self
-                        .save_progress(order, &order.progress.placed(&url, view.now))
+                        .save_progress(order, &order.progress.placed(&url, context.now))
                         .await?),
-                    Err(error) => self.record_failure(view, order, error).await,
+                    Err(error) => self.record_failure(context, order, error).await,
                 }
             }
             Step::Advance { order } => {
@@ -239,7 +239,7 @@ impl Controller {
                 {
                     return Ok(());
                 }
-                let advanced = self.advance(view, server, order).await;
+                let advanced = self.advance(context, server, order).await;
                 let delay = match &advanced {
                     Ok(delay) => *delay,
                     Err(StepError::Control(_)) => ORDER_POLL_INTERVAL,
@@ -248,48 +248,52 @@ impl Controller {
                 self.next_poll.insert(order.id.clone(), Instant::now() + delay);
                 match advanced {
                     Ok(_) => Ok(()),
-                    Err(error) => self.record_failure(view, order, error).await,
+                    Err(error) => self.record_failure(context, order, error).await,
                 }
             }
             Step::QueryRenewal { secret, certificate } => {
-                self.query_renewal(view, server, secret, certificate).await
+                self.query_renewal(context, server, secret, certificate).await
             }
         }
     }
 
-    async fn begin(&self, names: &Names, progress: &Progress) -> Result<(), StepError> {
+    async fn create_order(&self, names: &Names, progress: &Progress) -> Result<(), StepError> {
         let key = KeyPair::generate()?.serialize_pem();
         Ok(self.store.create_order(names, key, progress).await?)
     }
 
-    async fn place(
+    async fn place_order(
         &mut self,
-        view: &PassContext,
+        context: &PassContext,
         server: &Server,
         names: &Names,
         replaces: Option<&str>,
     ) -> Result<String, StepError> {
-        let acme = self.acme(view, server).await?;
+        let acme = self.acme(context, server).await?;
         Ok(acme.place_order(names, replaces).await?)
     }
 
     /// Takes one step of a placed order. Returns how long to wait for the next step.
     async fn advance(
         &mut self,
-        view: &PassContext,
+        context: &PassContext,
         server: &Server,
         order: &Order,
     ) -> Result<Duration, StepError> {
-        let is_late = view.now - order.progress.tried_at > ORDER_TIMEOUT;
+        let is_late = context.now - order.progress.tried_at > ORDER_TIMEOUT;
         let url = &order.progress.url;
         // Attempts alternate between ports 80 and 443, because a firewall may block either.
         let by_tls = order.progress.failures % 2 == 1;
-        let state = self.acme(view, server).await?.poll_order(url, by_tls).await;
+        let state = self.acme(context, server).await?.poll_order(url, by_tls).await;
         let state = match state {
             Err(_) if is_late => return Err(StepError::TimedOut),
             state => state?,
         };
-        match next_action(&state, &view.inventory.challenge_responses, view.applied_index) {
+        match next_action(
+            &state,
+            &context.inventory.challenge_responses,
+            context.applied_index,
+        ) {
             // A certificate that was issued while no manager ran is still fetched.
             OrderAction::Wait | OrderAction::Publish(_) | OrderAction::Validate | OrderAction::Finalize
                 if is_late =>
@@ -306,7 +310,7 @@ impl Controller {
                 return Ok(PROPAGATION_DELAY);
             }
             OrderAction::Validate => {
-                self.acme(view, server)
+                self.acme(context, server)
                     .await?
                     .request_validation(url, by_tls)
                     .await?;
@@ -316,20 +320,29 @@ impl Controller {
                 let mut request = CertificateParams::new(order.names.iter().cloned().collect::<Vec<_>>())?;
                 request.distinguished_name = DistinguishedName::new();
                 let request = request.serialize_request(&KeyPair::from_pem(&private_key(order))?)?;
-                self.acme(view, server)
+                self.acme(context, server)
                     .await?
                     .finalize(url, request.der())
                     .await?;
             }
-            OrderAction::Fetch => self.fetch(view, server, order).await?,
+            OrderAction::Fetch => self.fetch(context, server, order).await?,
             OrderAction::Fail(error) => return Err(StepError::OrderFailed(error.clone())),
         }
         Ok(Duration::ZERO)
     }
 
     /// Downloads and stores the certificate. The next plan then removes the order.
-    async fn fetch(&mut self, view: &PassContext, server: &Server, order: &Order) -> Result<(), StepError> {
-        let chain = self.acme(view, server).await?.fetch(&order.progress.url).await?;
+    async fn fetch(
+        &mut self,
+        context: &PassContext,
+        server: &Server,
+        order: &Order,
+    ) -> Result<(), StepError> {
+        let chain = self
+            .acme(context, server)
+            .await?
+            .fetch(&order.progress.url)
+            .await?;
         let (pem, certificate) = bundle(&chain, &private_key(order))?;
         if !order.names.is_subset(&certificate.names) || self.clock.now_s() >= certificate.not_after {
             return Err(StepError::WrongCertificate);
@@ -350,29 +363,29 @@ impl Controller {
 
     async fn query_renewal(
         &mut self,
-        view: &PassContext,
+        context: &PassContext,
         server: &Server,
         secret: &str,
         certificate: &str,
     ) -> Result<(), StepError> {
-        let result = self.acme(view, server).await?.renewal_info(certificate).await;
+        let result = self.acme(context, server).await?.renewal_info(certificate).await;
         let (window, delay) = match &result {
             Ok(Some((window, delay))) => (Some(*window), *delay),
             Ok(None) | Err(_) => (None, RENEWAL_INFO_RETRY_DELAY),
         };
         // Without a new window, the previous window still counts.
         let window = window.or_else(|| self.renewals.get(secret)?.window);
-        let refresh_at = view.now.saturating_add(delay);
+        let refresh_at = context.now.saturating_add(delay);
         self.renewals
             .insert(secret.to_string(), Renewal { window, refresh_at });
         Ok(result.map(drop)?)
     }
 
     /// Returns the account with this server, and creates it if there is none.
-    async fn acme(&mut self, view: &PassContext, server: &Server) -> Result<&mut Acme, StepError> {
+    async fn acme(&mut self, context: &PassContext, server: &Server) -> Result<&mut Acme, StepError> {
         let acme = match self.acme.take().filter(|acme| acme.server() == server) {
             Some(acme) => acme,
-            None => match self.store.account(&view.state, server) {
+            None => match self.store.account(&context.state, server) {
                 Some(account) => Acme::open(server, &account, self.clock.clone()).await?,
                 None => {
                     let (acme, account) = Acme::register(server, self.clock.clone()).await?;
@@ -387,7 +400,7 @@ impl Controller {
     /// Records an order's error. If the server refused the order, the order fails. Otherwise, it is retried later.
     async fn record_failure(
         &mut self,
-        view: &PassContext,
+        context: &PassContext,
         order: &Order,
         error: StepError,
     ) -> Result<(), StepError> {
@@ -409,7 +422,7 @@ impl Controller {
             }
             if error.is_unknown_account() {
                 self.store
-                    .remove_account(&view.state, &order.progress.server)
+                    .remove_account(&context.state, &order.progress.server)
                     .await?;
             }
         }

@@ -34,11 +34,11 @@ pub async fn run(node_id: String, manager: watch::Receiver<Option<Arc<Manager>>>
     .await;
 }
 
-async fn reconcile_loop(mut work: Controller) {
-    let mut state = work.state();
+async fn reconcile_loop(mut controller: Controller) {
+    let mut state = controller.state();
     loop {
         state.mark_unchanged();
-        let delay = work.reconcile().await;
+        let delay = controller.reconcile().await;
         if delay > DEBOUNCE_DELAY {
             tokio::select! {
                 changed = state.changed() => if changed.is_err() { return },

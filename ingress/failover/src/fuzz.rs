@@ -12,7 +12,7 @@ use crate::core::held::Reason;
 use crate::core::lease::Environment;
 use crate::core::message::{Claim, ClaimResponse, MAX_LEN, Message, Part, Tenure, Verdict};
 use crate::core::node::Node;
-use crate::core::watched::{Lease, Peer, Watched};
+use crate::core::watched::{Lease, Peer, ProbeSpec};
 
 const NODES: [u32; 3] = [1, 2, 3];
 const HOSTILE: u32 = 3;
@@ -121,15 +121,15 @@ fn run(parts: &[u8]) {
         "a packet without a signature opens"
     );
     let address = ([10, 0, 0, 1], 1).into();
-    let watched = Watched {
+    let watched = ProbeSpec {
         peers: NODES.map(|index| Peer { index, address }).to_vec(),
         leases: vec![lease()],
-        ..Watched::default()
+        ..ProbeSpec::default()
     };
     let mut nodes = NODES.map(|index| Node::new(index, index.into(), Duration::ZERO));
     nodes
         .iter_mut()
-        .for_each(|node| node.watch(&watched, Duration::ZERO));
+        .for_each(|node| node.configure(&watched, Duration::ZERO));
     // The parts arrive while the address has no holder yet, and again after node 1 has taken it.
     for step in 0..14 {
         let now = STEP * step;
@@ -173,13 +173,13 @@ fn check_honest(node: &Node) {
         node.alive().values().all(|is_alive| *is_alive),
         "one node has marked a living node"
     );
-    assert_eq!(Vec::from_iter(node.held().into_keys()), [lease().index]);
+    assert_eq!(Vec::from_iter(node.lease_statuses().into_keys()), [lease().index]);
     let withdrawn = node.withdrawn();
     assert!(BTreeSet::from([HOSTILE]).is_superset(&withdrawn.keys().copied().collect()));
     if !withdrawn.is_empty() {
         reach("withdrawn");
     }
-    if node.held().values().any(|held| held.holder == Some(1)) {
+    if node.lease_statuses().values().any(|held| held.holder == Some(1)) {
         reach("held");
     }
 }

@@ -20,9 +20,9 @@ pub mod io;
 #[cfg(test)]
 mod simulation;
 
-pub use self::core::held::{Held, Reason};
+pub use self::core::held::{LeaseStatus, Reason};
 pub use self::core::keys::Keys;
 pub use self::core::path_fault::{PathFault, Silence};
-pub use self::core::watched::{Lease, Peer, Watched};
+pub use self::core::watched::{Lease, Peer, ProbeSpec};
 pub use io::sink::Sink;
 pub use io::socket::{DEFAULT_PORT, Probe, ProbeConfig, ProbeError, start};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
-use skep_failover::{DEFAULT_PORT, Held, Keys, Peer, ProbeConfig, Sink, Watched, start};
+use skep_failover::{DEFAULT_PORT, Keys, LeaseStatus, Peer, ProbeConfig, ProbeSpec, Sink, start};
 use tokio::sync::watch;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,7 +19,7 @@ impl Sink for NoopSink {
 
     fn mark(&mut self, _: u32, _: bool) {}
 
-    fn lease(&mut self, _: u32, _: &Held, _: Option<u64>) {}
+    fn lease(&mut self, _: u32, _: &LeaseStatus, _: Option<u64>) {}
 
     fn may_hold(&mut self, _: u32, _: bool) -> bool {
         true
@@ -56,10 +56,10 @@ fn probes_for_dead_nodes_leave_room_for_the_living() {
     let peers = (2..)
         .zip(addresses)
         .map(|(index, address)| Peer { index, address });
-    let (_sender, watched) = watch::channel(Arc::new(Watched {
+    let (_sender, watched) = watch::channel(Arc::new(ProbeSpec {
         keys: Keys::new([[7; 32]]),
         peers: peers.collect(),
-        ..Watched::default()
+        ..ProbeSpec::default()
     }));
     let config = ProbeConfig {
         bind: ([192, 0, 2, 1], DEFAULT_PORT).into(),

@@ -13,7 +13,7 @@ use skep_api::{Member, serve};
 use skep_manager::*;
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::state::{ClusterState, has_ended, is_wanted};
+use skep_orchestrator::state::{ClusterState, has_ended, should_run};
 use skep_orchestrator::{authorization, feature_level, root_ca};
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
@@ -159,7 +159,7 @@ fn stay_ready(running: &RunningManager) -> impl Future<Output = ()> + use<> {
     let managers = Managers::from(vec![running.advertise.clone()]);
     let credentials = Credentials {
         identity: watch::channel(running.identity.clone()).1,
-        own_manager: None,
+        local_manager: None,
         managers: watch::channel(managers).1,
         clock: Clock::default(),
     };
@@ -169,7 +169,10 @@ fn stay_ready(running: &RunningManager) -> impl Future<Output = ()> + use<> {
         ..NodeStatus::default()
     };
     crate::nodes::work(
-        start_session(SessionConfig { credentials, hello }),
+        start_session(SessionConfig {
+            credentials,
+            status: hello,
+        }),
         Arc::default(),
     )
 }
@@ -224,7 +227,7 @@ fn count(running: &RunningManager) -> StateCounts {
     let is_current = |task: &Task| {
         let service = state.services.get(&task.service_id);
         let is_newest = service.is_some_and(|service| service.spec_version == task.spec_version);
-        is_newest && is_wanted(task) && task.status.state() == TaskState::Running
+        is_newest && should_run(task) && task.status.state() == TaskState::Running
     };
     let live = state.tasks.values().filter(|task| !has_ended(task));
     let (current, in_transit): (Vec<_>, Vec<_>) = live.partition(|task| is_current(task));

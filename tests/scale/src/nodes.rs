@@ -61,11 +61,11 @@ pub async fn run() -> Result<()> {
         let config = SessionConfig {
             credentials: Credentials {
                 identity: watch::channel(identity.context("this is no node certificate")?).1,
-                own_manager: None,
+                local_manager: None,
                 managers: managers.subscribe(),
                 clock: Clock::default(),
             },
-            hello: node_status(papers.number),
+            status: node_status(papers.number),
         };
         let tally = tally.clone();
         tokio::spawn(async move {

@@ -24,7 +24,7 @@ impl ChallengeResponses {
     }
 
     fn find(&self, is_meant: impl Fn(&str, &str) -> bool) -> Option<String> {
-        let items = self.0.borrow().items.clone();
+        let items = self.0.borrow().assignments.clone();
         // Names that begin with `bad` do not lead to the swarm.
         let challenges = items.challenges.values();
         let mut challenges = challenges.filter(|challenge| !challenge.domain.starts_with("bad"));

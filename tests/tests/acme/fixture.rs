@@ -63,7 +63,7 @@ impl Fixture {
         let held = watch::Sender::new(false);
         let credentials = Credentials {
             identity: watch::channel(identity.clone()).1,
-            own_manager: None,
+            local_manager: None,
             managers: watch::channel(Managers {
                 addresses: vec![listen.to_string()],
                 ..Managers::default()
@@ -205,7 +205,7 @@ impl Fixture {
     /// Waits until the gateway has `count` certificates, and returns their names.
     pub async fn certificates(&self, count: usize) -> Vec<String> {
         let mut told = self.told.clone();
-        let has_all = |desired: &DesiredState| desired.items.certificates.len() == count;
+        let has_all = |desired: &DesiredState| desired.assignments.certificates.len() == count;
         let Ok(desired) = timeout(TIMEOUT, told.wait_for(has_all)).await else {
             panic!(
                 "no {count} certificates: {:#?}\n{}",
@@ -213,7 +213,7 @@ impl Fixture {
                 self.log()
             );
         };
-        let items = desired.unwrap().items.clone();
+        let items = desired.unwrap().assignments.clone();
         let by_name: BTreeMap<_, _> = items
             .certificates
             .values()
@@ -261,7 +261,7 @@ fn params(listen: SocketAddr) -> InitParams {
 fn running(desired: &DesiredState) -> Vec<TaskReport> {
     let state = TaskState::Running as i32;
     let new = desired
-        .items
+        .assignments
         .tasks
         .values()
         .filter(|task| task.observed_state < state);
@@ -288,7 +288,10 @@ async fn node(
         newest_level: feature_level::LATEST,
         ..NodeStatus::default()
     };
-    let mut handle = start_session(SessionConfig { credentials, hello });
+    let mut handle = start_session(SessionConfig {
+        credentials,
+        status: hello,
+    });
     loop {
         tokio::select! {
             event = handle.events.recv() => match event {

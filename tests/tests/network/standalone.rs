@@ -96,7 +96,7 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Assignments) -> Resu
         ..Default::default()
     });
     let (sender, desired) = watch::channel(DesiredNetworkState {
-        items: Arc::new(items.clone()),
+        assignments: Arc::new(items.clone()),
         ..DesiredNetworkState::default()
     });
     let network = skep_network::start(config, driver, desired).await?;
@@ -201,7 +201,7 @@ async fn apply(
 ) -> Result<String> {
     let index = sender.borrow().index + 1;
     sender.send_replace(DesiredNetworkState {
-        items: Arc::new(items.clone()),
+        assignments: Arc::new(items.clone()),
         index,
         ..DesiredNetworkState::default()
     });

@@ -171,7 +171,7 @@ impl Checks {
             last.as_ref()
                 .map_or(MAX_STEP_GAP, |(at, _)| MAX_STEP_GAP.min(now - *at)),
         );
-        if sight.leads {
+        if sight.is_leader {
             let first = self.leaders.entry(sight.term).or_insert(id);
             assert_eq!(*first, id, "term {} has two leaders", sight.term);
         }

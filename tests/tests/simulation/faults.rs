@@ -85,7 +85,7 @@ pub fn leader(world: &World) -> Option<HostId> {
         .hosts
         .iter()
         .filter_map(|host| Some((checks::raft_status(host.id)?, host.id)));
-    let leaders = sights.filter(|(sight, _)| sight.leads);
+    let leaders = sights.filter(|(sight, _)| sight.is_leader);
     leaders.max_by_key(|(sight, _)| sight.term).map(|(_, host)| host)
 }
 

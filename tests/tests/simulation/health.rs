@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use skep_model::{NodeState, TaskState};
-use skep_orchestrator::state::{ClusterState, is_wanted, mode_of, replicas_of};
+use skep_orchestrator::state::{ClusterState, mode_of, replicas_of, should_run};
 use tokio::time::sleep;
 
 use crate::checks;
@@ -56,7 +56,7 @@ async fn check(world: &World, counter: &Counter) -> Result<()> {
         };
         let tasks = state.tasks.values().filter(|task| task.service_id == service.id);
         let running = tasks
-            .filter(|task| is_wanted(task) && task.status.state() == TaskState::Running)
+            .filter(|task| should_run(task) && task.status.state() == TaskState::Running)
             .count();
         ensure!(
             running == wanted,

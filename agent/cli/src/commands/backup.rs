@@ -83,14 +83,14 @@ pub fn summary(backup: &Backup) -> String {
         (state.configs.len(), "config"),
         (state.nodes.len(), "node"),
     ];
-    let counts = counts.map(|(count, word)| format!("{count} {word}{}", if count == 1 { "" } else { "s" }));
+    let counts = counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
     let time = Timestamp::from_nanosecond(backup.created_at.into()).unwrap_or_default();
-    let maker = state.nodes.get(&backup.node_id);
+    let source_node = state.nodes.get(&backup.node_id);
     format!(
         "{}, as of {} on {}. The data of volumes is not included.",
         counts.join(", "),
         time.strftime("%Y-%m-%d %H:%M UTC"),
-        maker.map_or(backup.node_id.as_str(), |node| node_name(node)),
+        source_node.map_or(backup.node_id.as_str(), |node| node_name(node)),
     )
 }
 

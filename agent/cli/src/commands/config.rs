@@ -49,11 +49,11 @@ pub async fn run(format: Format) -> anyhow::Result<()> {
 
 /// The settings that a restart will change. Options and environment variables override the file, so they stay
 /// the same.
-fn changes(now: &[Setting], planned: Vec<Setting>) -> Vec<Setting> {
+fn changes(current: &[Setting], planned: Vec<Setting>) -> Vec<Setting> {
     let is_fixed = |setting: &Setting| matches!(setting.from, Source::Option(_) | Source::Environment(_));
     let stays = |next: &Setting| {
-        let now = now.iter().find(|now| now.name == next.name);
-        now.is_some_and(|now| is_fixed(now) || now.value == next.value)
+        let current = current.iter().find(|current| current.name == next.name);
+        current.is_some_and(|current| is_fixed(current) || current.value == next.value)
     };
     planned.into_iter().filter(|next| !stays(next)).collect()
 }

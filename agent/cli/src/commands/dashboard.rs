@@ -105,7 +105,7 @@ fn print(link: &UiLink, options: &LinkOptions) {
 fn hints(link: &UiLink, options: &LinkOptions) -> String {
     let UiLink { listen, node, .. } = link;
     let port = listen.rsplit(':').next().unwrap_or_default();
-    let right = match options.allow_changes {
+    let permissions = match options.allow_changes {
         true => "Whoever has it can scale and update services.",
         false => "It is for reading only.",
     };
@@ -122,7 +122,7 @@ fn hints(link: &UiLink, options: &LinkOptions) -> String {
         None => "The page has a certificate of the gateway.".to_string(),
     };
     format!(
-        "The link works for {}. {right}\n{tunnel}{certificate}",
+        "The link works for {}. {permissions}\n{tunnel}{certificate}",
         options.time
     )
 }

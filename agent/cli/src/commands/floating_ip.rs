@@ -171,7 +171,7 @@ async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
     loop {
         let addresses = fetch_floating_ips().await?;
-        let row = row_of(&addresses, address).with_context(|| format!("{address} was removed"))?;
+        let row = find_row(&addresses, address).with_context(|| format!("{address} was removed"))?;
         let status = row.provider.as_ref();
         if row.holder.is_some() && status.is_none_or(|status| status.state == "assigned") {
             return Ok(());
@@ -188,10 +188,10 @@ async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
 }
 
 fn active_node_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a str> {
-    row_of(addresses, address)?.holder.as_deref()
+    find_row(addresses, address)?.holder.as_deref()
 }
 
-fn row_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a AddressStatus> {
+fn find_row<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a AddressStatus> {
     addresses.iter().find(|row| row.address == address)
 }
 

@@ -141,11 +141,11 @@ fn verdict_text(flow: &Flow) -> String {
         Verdict::Refused => "refused: nobody listens on this port".to_string(),
         Verdict::Dropped => {
             let mut reasons = DropReason::ALL.iter();
-            let known = reasons.find(|reason| format!("{reason:?}") == flow.dropped);
+            let matched = reasons.find(|reason| format!("{reason:?}") == flow.dropped);
             // A node with a newer version may report unknown reasons.
             format!(
                 "dropped: {}",
-                known.map_or(flow.dropped.as_str(), |reason| reason.text())
+                matched.map_or(flow.dropped.as_str(), |reason| reason.text())
             )
         }
     }

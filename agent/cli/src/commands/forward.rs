@@ -75,8 +75,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     let start = |(listener, endpoint)| tokio::spawn(serve(listener, endpoint));
     let serving: Vec<_> = open.into_iter().map(start).collect();
-    for one in serving {
-        one.await?;
+    for handle in serving {
+        handle.await?;
     }
     Ok(())
 }

@@ -172,8 +172,8 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
     let (before, after) = preview::reports(config, &settings);
     if options.dry_run {
         say!("{}", routes::format_routes(&after));
-        for remark in preview::warnings(&after) {
-            say!("\n{remark}");
+        for warning in preview::warnings(&after) {
+            say!("\n{warning}");
         }
         return Ok(());
     }
@@ -203,9 +203,9 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
 }
 
 fn parse_settings(arguments: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
-    let parse = |word: &String| match word.split_once('=') {
+    let parse = |argument: &String| match argument.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((format!("skep.gateway.{name}"), value.to_string())),
-        _ => bail!("--set {word}: expected NAME=VALUE"),
+        _ => bail!("--set {argument}: expected NAME=VALUE"),
     };
     arguments.iter().map(parse).collect()
 }
@@ -236,13 +236,13 @@ fn default_spec() -> Value {
 
 fn apply_options(mut spec: Value, options: &OnOptions, settings: &BTreeMap<String, String>) -> Value {
     for port in spec["EndpointSpec"]["Ports"].as_array_mut().into_iter().flatten() {
-        let wanted = match port["TargetPort"].as_u64() {
+        let published = match port["TargetPort"].as_u64() {
             Some(target) if target == u64::from(HTTP_PORT) => options.http,
             Some(target) if target == u64::from(HTTPS_PORT) => options.https,
             _ => None,
         };
-        if let Some(wanted) = wanted {
-            port["PublishedPort"] = json!(wanted);
+        if let Some(published) = published {
+            port["PublishedPort"] = json!(published);
         }
     }
     if let Some(https) = options.https {

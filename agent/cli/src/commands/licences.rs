@@ -10,7 +10,7 @@ use super::tables;
 const COMPONENTS: &str = include_str!(concat!(env!("OUT_DIR"), "/parts.tsv"));
 
 #[derive(Serialize)]
-struct Part<'a> {
+struct Component<'a> {
     name: &'a str,
     version: &'a str,
     licence: &'a str,
@@ -20,11 +20,11 @@ struct Part<'a> {
 /// # Errors
 /// Fails if the list cannot be serialized as JSON.
 pub fn run(format: Format) -> anyhow::Result<()> {
-    let components: Vec<Part> = COMPONENTS.lines().filter_map(parse_component).collect();
+    let components: Vec<Component> = COMPONENTS.lines().filter_map(parse_component).collect();
     format.print(components.as_slice(), table)
 }
 
-fn parse_component(line: &str) -> Option<Part<'_>> {
+fn parse_component(line: &str) -> Option<Component<'_>> {
     let mut columns = line.split('\t');
     let name = columns.next()?;
     let version = columns.next()?;
@@ -33,7 +33,7 @@ fn parse_component(line: &str) -> Option<Part<'_>> {
         "rust-std" => format!("https://github.com/rust-lang/rust/tree/{version}/library"),
         _ => format!("https://static.crates.io/crates/{name}/{name}-{version}.crate"),
     };
-    Some(Part {
+    Some(Component {
         name,
         version,
         licence,
@@ -41,16 +41,22 @@ fn parse_component(line: &str) -> Option<Part<'_>> {
     })
 }
 
-fn table(parts: &[Part]) -> String {
-    let must_offer_source = |part: &&Part| part.licence.contains("GPL-") || part.licence == "MPL-2.0";
-    let named: Vec<&str> = parts
+fn table(components: &[Component]) -> String {
+    let must_offer_source =
+        |component: &&Component| component.licence.contains("GPL-") || component.licence == "MPL-2.0";
+    let named: Vec<&str> = components
         .iter()
         .filter(must_offer_source)
-        .map(|part| part.name)
+        .map(|component| component.name)
         .collect();
-    let rows = parts
-        .iter()
-        .map(|part| [part.name, part.version, part.licence, &part.source]);
+    let rows = components.iter().map(|component| {
+        [
+            component.name,
+            component.version,
+            component.licence,
+            &component.source,
+        ]
+    });
     format!(
         "Skep itself is under the Apache License 2.0. It contains these parts, unchanged. The MPL and the LGPL give you a right to\n\
          the source of {}, and to use Skep with a changed version of it.\n\n{}",
@@ -65,7 +71,7 @@ mod tests {
 
     #[test]
     fn parts_of_every_kind_are_there() {
-        let parts: Vec<Part> = COMPONENTS.lines().filter_map(parse_component).collect();
+        let parts: Vec<Component> = COMPONENTS.lines().filter_map(parse_component).collect();
         assert_eq!(parts.len(), COMPONENTS.lines().count());
         let licence = |name: &str| {
             let part = parts.iter().find(|part| part.name == name);

@@ -53,11 +53,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 
 /// Changes the setting, and waits until this node has applied it.
 async fn configure(listen: Option<String>, allow: Option<String>) -> anyhow::Result<()> {
-    let wanted: MetricsConfig = skep_client::post(PATH, &SetMetrics { listen, allow }).await?;
+    let desired: MetricsConfig = skep_client::post(PATH, &SetMetrics { listen, allow }).await?;
     let applied = async {
         loop {
-            let now: Option<MetricsStatus> = skep_client::get(PATH).await?;
-            if now.is_some_and(|now| now.config == wanted) {
+            let current: Option<MetricsStatus> = skep_client::get(PATH).await?;
+            if current.is_some_and(|current| current.config == desired) {
                 return anyhow::Ok(());
             }
             tokio::time::sleep(POLL_INTERVAL).await;

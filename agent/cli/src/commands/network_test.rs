@@ -105,12 +105,12 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
         has_egress_target: egress.is_some(),
         ..Results::default()
     };
-    let own = text(&get::<Value>("/info").await?["Swarm"]["NodeAddr"]);
-    let own: IpAddr = own
+    let local_ip = text(&get::<Value>("/info").await?["Swarm"]["NodeAddr"]);
+    let local_ip: IpAddr = local_ip
         .parse()
-        .with_context(|| format!("read this node's address {own:?}"))?;
+        .with_context(|| format!("read this node's address {local_ip:?}"))?;
     say_error!("starting containers on {} nodes", nodes.len());
-    start(PLAIN, json!({}), own.is_ipv6(), nodes.len(), &[]).await?;
+    start(PLAIN, json!({}), local_ip.is_ipv6(), nodes.len(), &[]).await?;
     let service: Value = get(&format!("/services/{PLAIN}")).await?;
     let port = service["Endpoint"]["Ports"][0]["PublishedPort"].as_u64();
     let port = port
@@ -131,7 +131,7 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
     start(
         ENCRYPTED,
         json!({"encrypted": ""}),
-        own.is_ipv6(),
+        local_ip.is_ipv6(),
         nodes.len(),
         &targets,
     )
@@ -151,7 +151,8 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
     }
     read_tasks(&mut results, &nodes).await?;
     results.entries =
-        join_all(entries.map(|(node, address)| check_published_port(node, address, own, nodes.len()))).await;
+        join_all(entries.map(|(node, address)| check_published_port(node, address, local_ip, nodes.len())))
+            .await;
     Ok(results)
 }
 
@@ -190,12 +191,17 @@ async fn node_problems() -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 /// Connects to a published port often enough to reach most containers.
-async fn check_published_port(node: String, address: SocketAddr, own: IpAddr, count: usize) -> PortResult {
+async fn check_published_port(
+    node: String,
+    address: SocketAddr,
+    local_ip: IpAddr,
+    count: usize,
+) -> PortResult {
     let results = join_all((0..2 * count).map(|_| peer::probe(address))).await;
     let verdicts = results
         .iter()
         .flatten()
-        .map(|source| ClientAddress::classify(*source, own, address.ip()));
+        .map(|source| ClientAddress::classify(*source, local_ip, address.ip()));
     let client = verdicts.max().unwrap_or(ClientAddress::Untested);
     let errors = results.into_iter().map(|result| result.err().unwrap_or_default());
     PortResult {
@@ -305,24 +311,24 @@ async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()>
 async fn clean_up() -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        let mut left = Vec::new();
+        let mut remaining = Vec::new();
         for (kind, path) in [("service", "services"), ("network", "networks")] {
             let existing: Value = get(&format!("/{path}")).await?;
             let named = |name: &str| {
                 let mut names = list(&existing).iter();
-                names.any(|one| one["Name"] == name || one["Spec"]["Name"] == name)
+                names.any(|object| object["Name"] == name || object["Spec"]["Name"] == name)
             };
             for name in [PLAIN, ENCRYPTED].into_iter().filter(|name| named(name)) {
                 if let Err(error) = skep_client::delete::<IgnoredAny>(&format!("/{path}/{name}")).await {
-                    left.push(format!("{kind} {name}: {error:#}"));
+                    remaining.push(format!("{kind} {name}: {error:#}"));
                 }
             }
         }
-        if left.is_empty() {
+        if remaining.is_empty() {
             return Ok(());
         }
         if began.elapsed() > CLEANUP_TIMEOUT {
-            bail!("this is left of the test: {}", left.join("; "));
+            bail!("this is left of the test: {}", remaining.join("; "));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -47,8 +47,8 @@ fn table(containers: Vec<ContainerInfo>) -> String {
         let node = row.node.as_deref().unwrap_or_default();
         [id, name, node, &row.state, &row.since, &row.image]
     });
-    let shown = tables::render_table(&["CONTAINER ID", "NAME", "NODE", "STATE", "SINCE", "IMAGE"], rows);
-    shown.unwrap_or_else(|| "no container of a task".to_string())
+    let rendered = tables::render_table(&["CONTAINER ID", "NAME", "NODE", "STATE", "SINCE", "IMAGE"], rows);
+    rendered.unwrap_or_else(|| "no container of a task".to_string())
 }
 
 #[cfg(test)]

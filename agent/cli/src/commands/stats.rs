@@ -49,21 +49,23 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let mut before = skep_client::get("/skep/measures").await?;
     loop {
         tokio::time::sleep(REFRESH_INTERVAL).await;
-        let now = skep_client::get("/skep/measures").await?;
+        let current = skep_client::get("/skep/measures").await?;
         let containers: Vec<ContainerInfo> = skep_client::get("/skep/containers").await?;
-        let rows = rows(&containers, &before, &now);
+        let rows = rows(&containers, &before, &current);
         if is_once {
             return options.output.print(rows.as_slice(), table);
         }
         skep_host::terminal::redraw(&table(&rows));
-        before = now;
+        before = current;
     }
 }
 
-fn rows(containers: &[ContainerInfo], before: &NodeStats, now: &NodeStats) -> Vec<Row> {
+fn rows(containers: &[ContainerInfo], before: &NodeStats, current: &NodeStats) -> Vec<Row> {
     let rows = containers.iter().filter_map(|container| {
         let (name, task_id) = container.name.rsplit_once('.')?;
-        let (node_id, measure) = now.iter().find(|(_, node)| node.tasks.contains_key(task_id))?;
+        let (node_id, measure) = current
+            .iter()
+            .find(|(_, node)| node.tasks.contains_key(task_id))?;
         let task = measure.tasks.get(task_id)?;
         let earlier = before.get(node_id);
         let cpu = earlier.and_then(|earlier| {

@@ -55,8 +55,12 @@ async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> any
     }
     let problem = async {
         // Workers cannot list services.
-        let wrong = redeploy_check::conflict_warning(&port_forwarding::state_dir()?, &engine).await;
-        anyhow::Ok(wrong.unwrap_or_default().or(port_forwarding::migration_notice()?))
+        let conflict = redeploy_check::conflict_warning(&port_forwarding::state_dir()?, &engine).await;
+        anyhow::Ok(
+            conflict
+                .unwrap_or_default()
+                .or(port_forwarding::migration_notice()?),
+        )
     };
     match problem.await {
         Ok(Some(problem)) => anyhow!(problem),
@@ -116,9 +120,9 @@ fn summary_rows(status: &Status) -> Vec<String> {
     let mut facts = table(&[]);
     if let Some(member) = member {
         let name = member.hostname.as_ref().unwrap_or(&member.node_id);
-        let mut words = vec![name.as_str(), &member.role, &member.address];
-        words.retain(|word| !word.is_empty());
-        facts.add_row(["this node", &words.join(", ")]);
+        let mut fields = vec![name.as_str(), &member.role, &member.address];
+        fields.retain(|word| !word.is_empty());
+        facts.add_row(["this node", &fields.join(", ")]);
     } else if let Some(node_id) = status.swarm.node_id() {
         facts.add_row(["this node", node_id]);
     }

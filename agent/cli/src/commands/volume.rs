@@ -263,10 +263,10 @@ fn table(response: VolumeList) -> String {
     let header = [
         "NODE", "VOLUME", "DRIVER", "SIZE", "USED BY", "COPY", "BACKUP", "NOTE",
     ];
-    let shown = render_table(&header, rows).unwrap_or_else(|| "no node has a volume".to_string());
+    let rendered = render_table(&header, rows).unwrap_or_else(|| "no node has a volume".to_string());
     match response.silent.as_slice() {
-        [] => shown,
-        silent => format!("{shown}\n\nno answer from {}", silent.join(", ")),
+        [] => rendered,
+        silent => format!("{rendered}\n\nno answer from {}", silent.join(", ")),
     }
 }
 

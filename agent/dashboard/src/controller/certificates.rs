@@ -55,9 +55,9 @@ fn valid_certificates(
     let usable = stored.filter(|stored| !stored.acme.as_deref().is_some_and(is_staging));
     usable
         .filter_map(|stored| {
-            let read = stored.parsed.clone().ok()?;
-            let is_valid = read.not_before <= now && now < read.not_after;
-            is_valid.then(|| (stored, read.names.clone(), read.not_after))
+            let parsed = stored.parsed.clone().ok()?;
+            let is_valid = parsed.not_before <= now && now < parsed.not_after;
+            is_valid.then(|| (stored, parsed.names.clone(), parsed.not_after))
         })
         .collect()
 }
@@ -102,12 +102,12 @@ fn manager_addresses(state: &ClusterState, listen: IpAddr) -> BTreeSet<IpAddr> {
         return BTreeSet::from([listen]);
     }
     let managers = state.nodes.values().filter(|node| is_manager(node));
-    let own = managers.clone().map(|node| node.address.clone());
+    let node_ips = managers.clone().map(|node| node.address.clone());
     let indexes: BTreeSet<u32> = managers.map(|node| node.index).collect();
     let is_on_managers =
         |address: &&Arc<FloatingIp>| address.owners.iter().all(|owner| indexes.contains(owner));
     let floating = state.floating_ips.values().filter(is_on_managers);
-    let all = own.chain(floating.map(|address| format_ip(address)));
+    let all = node_ips.chain(floating.map(|address| format_ip(address)));
     let all = all.filter_map(|address| address.parse::<IpAddr>().ok());
     all.filter(|address| listen.is_ipv6() || address.is_ipv4())
         .collect()

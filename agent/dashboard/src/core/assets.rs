@@ -18,7 +18,7 @@ pub fn find_asset(path: &str) -> Option<Asset> {
         name if name.starts_with("view/") => INDEX,
         name => name,
     };
-    let (_, content) = ASSETS.iter().find(|(known, _)| *known == name)?;
+    let (_, content) = ASSETS.iter().find(|(asset_name, _)| *asset_name == name)?;
     Some(Asset {
         content_type: content_type(name),
         content,

@@ -53,12 +53,12 @@ impl Key {
         let bytes = bytes.map_err(|_| TokenError::Invalid)?;
         let (payload, signature) = bytes.split_at_checked(PAYLOAD_LEN).ok_or(TokenError::Invalid)?;
         hmac::verify(&self.0, payload, signature).map_err(|_| TokenError::Invalid)?;
-        let [VERSION, can_change, until @ ..] = payload else {
+        let [VERSION, can_change, expiry @ ..] = payload else {
             return Err(TokenError::Invalid);
         };
-        let until = until.try_into().map_err(|_| TokenError::Invalid)?;
+        let expiry = expiry.try_into().map_err(|_| TokenError::Invalid)?;
         let grant = Grant {
-            expires_at: i64::from_be_bytes(until),
+            expires_at: i64::from_be_bytes(expiry),
             can_change: *can_change == 1,
         };
         match grant.expires_at > now {

@@ -39,14 +39,14 @@ impl fmt::Debug for CertResolver {
 impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().unwrap_or_default();
-        let known = (self.lookup)(name).and_then(|pem| {
-            let read = parse_pem(&pem);
-            read.inspect_err(
+        let matched = (self.lookup)(name).and_then(|pem| {
+            let parsed = parse_pem(&pem);
+            parsed.inspect_err(
                 |error| tracing::warn!(error = %chain(error), name, "cannot load a certificate for the dashboard"),
             )
             .ok()
         });
-        Some(known.map_or_else(|| Arc::clone(&self.fallback), Arc::new))
+        Some(matched.map_or_else(|| Arc::clone(&self.fallback), Arc::new))
     }
 }
 

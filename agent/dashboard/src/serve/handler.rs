@@ -114,15 +114,15 @@ fn http_error(status: StatusCode, message: impl ToString) -> HttpError {
 
 /// Serves an embedded file. Browsers cache it, and revalidate it with the ETag on every use.
 fn serve_asset(path: &str, headers: &HeaderMap) -> HandlerResult {
-    let page = find_asset(path).ok_or_else(|| http_error(StatusCode::NOT_FOUND, "page not found"))?;
-    let digest = digest::digest(&digest::SHA256, page.content);
+    let asset = find_asset(path).ok_or_else(|| http_error(StatusCode::NOT_FOUND, "page not found"))?;
+    let digest = digest::digest(&digest::SHA256, asset.content);
     let tag = format!("\"{}\"", hex::encode(&digest.as_ref()[..8]));
     let is_cached = headers
         .get(IF_NONE_MATCH)
-        .is_some_and(|known| known.as_bytes() == tag.as_bytes());
+        .is_some_and(|etag| etag.as_bytes() == tag.as_bytes());
     let mut response = match is_cached {
         true => full_response(StatusCode::NOT_MODIFIED, "", Bytes::new()),
-        false => full_response(StatusCode::OK, page.content_type, page.content),
+        false => full_response(StatusCode::OK, asset.content_type, asset.content),
     };
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));

@@ -67,20 +67,24 @@ pub fn files(
         let Some(file) = &reference.file else { continue };
         let kind_name = kind.as_str();
         let id = reference.id.clone();
-        let Some(item) = desired.items.payloads.get(&payload_key(kind, &reference.id)) else {
+        let Some(assignment) = desired
+            .assignments
+            .payloads
+            .get(&payload_key(kind, &reference.id))
+        else {
             return Err(SecretFileError::Missing { kind: kind_name, id });
         };
-        let data = if item.templating.is_empty() {
-            item.data.clone()
-        } else if item.templating != "golang" {
-            let driver = item.templating.clone();
+        let data = if assignment.templating.is_empty() {
+            assignment.data.clone()
+        } else if assignment.templating != "golang" {
+            let driver = assignment.templating.clone();
             return Err(SecretFileError::UnknownDriver {
                 kind: kind_name,
                 id,
                 driver,
             });
         } else {
-            let Ok(text) = std::str::from_utf8(&item.data) else {
+            let Ok(text) = std::str::from_utf8(&assignment.data) else {
                 return Err(SecretFileError::NotUtf8 { kind: kind_name, id });
             };
             let expanded = expand(text, values, Some(&functions));
@@ -139,9 +143,13 @@ impl TemplateFunctions<'_> {
             .find(|r| r.file.as_ref().is_some_and(|f| f.name == target));
         let kind_name = kind.as_str();
         let reference = reference.ok_or_else(|| format!("{kind_name} target {target} not found"))?;
-        let item = self.desired.items.payloads.get(&payload_key(kind, &reference.id));
-        let item = item.ok_or_else(|| format!("{kind_name} {} not found", reference.id))?;
-        Ok(String::from_utf8_lossy(&item.data).into_owned())
+        let assignment = self
+            .desired
+            .assignments
+            .payloads
+            .get(&payload_key(kind, &reference.id));
+        let assignment = assignment.ok_or_else(|| format!("{kind_name} {} not found", reference.id))?;
+        Ok(String::from_utf8_lossy(&assignment.data).into_owned())
     }
 }
 
@@ -156,7 +164,7 @@ impl PayloadFunctions for TemplateFunctions<'_> {
 
     fn env(&self, name: &str) -> String {
         let mut pairs = self.spec.env.iter().filter_map(|line| line.split_once('='));
-        let found = pairs.find(|(known, _)| *known == name);
+        let found = pairs.find(|(key, _)| *key == name);
         found.map(|(_, value)| value.to_string()).unwrap_or_default()
     }
 }
@@ -200,7 +208,7 @@ mod tests {
             item(PayloadKind::Config, "c3", "{{ x }}", "jinja"),
         ];
         DesiredState {
-            items: Arc::new(items.into_iter().collect()),
+            assignments: Arc::new(items.into_iter().collect()),
             ..DesiredState::default()
         }
     }

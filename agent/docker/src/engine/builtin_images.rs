@@ -35,9 +35,9 @@ impl Engine {
             .tag(tag)
             .build();
         let body = body_full(Bytes::from_static(&EMPTY_TAR));
-        let made = docker.create_image(Some(options), Some(body), None);
-        let made = made.try_for_each(|_| async { Ok(()) });
-        with_timeout("make", name, WRITE_TIMEOUT, made).await
+        let created = docker.create_image(Some(options), Some(body), None);
+        let created = created.try_for_each(|_| async { Ok(()) });
+        with_timeout("make", name, WRITE_TIMEOUT, created).await
     }
 
     /// Removes the images, except those that a container uses or is about to use. Returns whether all are

@@ -188,7 +188,7 @@ impl Engine {
     pub async fn ensure_node_local(&self, network: &NetworkAssignment) -> Result<String, LocalNetworkError> {
         let mut all = self.networks(None).await?.into_iter();
         match all.find(|other| other.name.as_ref() == Some(&network.name)) {
-            Some(known) if is_instance_of(&known, network) => Ok(known.id.unwrap_or_default()),
+            Some(existing) if is_instance_of(&existing, network) => Ok(existing.id.unwrap_or_default()),
             Some(other) => Err(LocalNetworkError::NameConflict {
                 network: network.name.clone(),
                 driver: other.driver.unwrap_or_default(),
@@ -367,9 +367,9 @@ fn check_conflicts(network: &NetworkAssignment, others: &[Network]) -> Result<()
     let no_subnet = || LocalNetworkError::NoSubnet {
         network: network.name.clone(),
     };
-    let own = network.ipam.iter().map(|ipam| ipam.subnet.parse());
-    let own: Vec<IpNet> = own.collect::<Result<_, _>>().map_err(|_| no_subnet())?;
-    if own.is_empty() {
+    let new_subnets = network.ipam.iter().map(|ipam| ipam.subnet.parse());
+    let new_subnets: Vec<IpNet> = new_subnets.collect::<Result<_, _>>().map_err(|_| no_subnet())?;
+    if new_subnets.is_empty() {
         return Err(no_subnet());
     }
     for other in others {
@@ -385,7 +385,7 @@ fn check_conflicts(network: &NetworkAssignment, others: &[Network]) -> Result<()
             let overlaps = |subnet: &&IpNet| {
                 subnet.contains(&other_subnet.addr()) || other_subnet.contains(&subnet.addr())
             };
-            if let Some(&subnet) = own.iter().find(overlaps) {
+            if let Some(&subnet) = new_subnets.iter().find(overlaps) {
                 let network = network.name.clone();
                 return Err(LocalNetworkError::Overlap {
                     network,

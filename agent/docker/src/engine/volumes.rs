@@ -122,7 +122,7 @@ impl Engine {
             .into_iter()
             .filter(has_mounted)
             .map(|container| MountUser {
-                name: name_of(&container),
+                name: container_name(&container),
                 is_task: container
                     .labels
                     .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
@@ -139,7 +139,12 @@ impl Engine {
             let mut mounts = container.mounts.iter().flatten();
             mounts.any(|mount| mount.rw != Some(false) && mount.source.as_deref().is_some_and(is_parent))
         };
-        Ok(self.list(false, None).await?.iter().find(is_writer).map(name_of))
+        Ok(self
+            .list(false, None)
+            .await?
+            .iter()
+            .find(is_writer)
+            .map(container_name))
     }
 }
 
@@ -148,7 +153,7 @@ pub fn is_local(volume: &Volume) -> bool {
     volume.driver == "local" && volume.options.is_empty()
 }
 
-fn name_of(container: &ContainerSummary) -> String {
+fn container_name(container: &ContainerSummary) -> String {
     let names = container.names.as_deref().unwrap_or_default();
     names.concat().trim_start_matches('/').to_string()
 }

@@ -79,13 +79,14 @@ impl Hosts {
     /// Returns why the socket cannot be moved, and the remedy. `file` is the file that has dockerd's options,
     /// if known.
     pub fn blocker(&self, file: Option<&str>) -> Option<(String, String)> {
-        let own = self.all.iter().find(|host| is_default_socket(host));
-        if self.uses_socket_activation() || !self.from_command_line && (own.is_some() || self.all.is_empty())
+        let default_host = self.all.iter().find(|host| is_default_socket(host));
+        if self.uses_socket_activation()
+            || !self.from_command_line && (default_host.is_some() || self.all.is_empty())
         {
             return None;
         }
         let then = "then run: skep docker-socket take";
-        let Some(own) = own else {
+        let Some(default_host) = default_host else {
             let text = format!(
                 "dockerd does not listen on {}, where docker commands look for it",
                 skep_host::docker_socket::DEFAULT_SOCKET
@@ -98,26 +99,26 @@ impl Hosts {
             return Some((text, format!("{remedy}, {then}")));
         };
         let text = format!(
-            "dockerd opens its socket itself (-H {own}), so Skep cannot take it: docker commands do not reach Skep, and docker swarm init \
+            "dockerd opens its socket itself (-H {default_host}), so Skep cannot take it: docker commands do not reach Skep, and docker swarm init \
              would make a swarm of Docker's own"
         );
         let file = file.unwrap_or("its systemd unit (systemctl cat docker)");
         Some((
             text,
-            format!("write -H fd:// in place of -H {own} in {file}, {then}"),
+            format!("write -H fd:// in place of -H {default_host} in {file}, {then}"),
         ))
     }
 }
 
 fn parse_host_options(command: &str) -> Vec<String> {
-    let mut words = command.split_whitespace();
+    let mut args = command.split_whitespace();
     let mut found = Vec::new();
-    while let Some(word) = words.next() {
-        let host = match word {
-            "-H" | "--host" => words.next(),
-            _ => word
+    while let Some(arg) = args.next() {
+        let host = match arg {
+            "-H" | "--host" => args.next(),
+            _ => arg
                 .strip_prefix("--host=")
-                .or_else(|| word.strip_prefix("-H").map(|host| host.trim_start_matches('='))),
+                .or_else(|| arg.strip_prefix("-H").map(|host| host.trim_start_matches('='))),
         };
         found.extend(host.map(|host| host.trim_matches(['"', '\'']).to_string()));
     }
@@ -140,11 +141,11 @@ fn with_socket_activation(text: &str) -> anyhow::Result<Option<(String, String)>
         }
         Some(hosts) => {
             let mut all = hosts.as_array_mut().into_iter().flatten();
-            let Some(own) = all.find(|host| host.as_str().is_some_and(is_default_socket)) else {
+            let Some(default_host) = all.find(|host| host.as_str().is_some_and(is_default_socket)) else {
                 return Ok(None);
             };
-            let before = own.as_str().unwrap_or_default().to_string();
-            *own = json!(SYSTEMD_SOCKET);
+            let before = default_host.as_str().unwrap_or_default().to_string();
+            *default_host = json!(SYSTEMD_SOCKET);
             before
         }
     };

@@ -198,33 +198,36 @@ pub async fn listen_config() -> anyhow::Result<ListenConfig> {
     let settings = live_restore::read(Path::new(DAEMON_JSON))?;
     let running = dockerd_command().await?;
     let unit = property("docker.service", "ExecStart").await?;
-    let now = Hosts::read(&running, &settings);
+    let current = Hosts::read(&running, &settings);
     let next = Hosts::read(&unit, &settings);
     // The unit may take its options from variables, whose values only the running process shows.
-    let hosts = if now.uses_socket_activation()
-        || (now.from_command_line && !next.from_command_line && unit.contains('$'))
+    let hosts = if current.uses_socket_activation()
+        || (current.from_command_line && !next.from_command_line && unit.contains('$'))
     {
-        now
+        current
     } else {
         next
     };
-    let mut obstacle = hosts.blocker(None);
-    if obstacle.is_some() {
-        obstacle = hosts.blocker(file_with_options().await?.as_deref());
+    let mut blocker = hosts.blocker(None);
+    if blocker.is_some() {
+        blocker = hosts.blocker(file_with_options().await?.as_deref());
     }
     let tcp = hosts.tcp().into_iter().map(String::from).collect();
     Ok(ListenConfig {
-        opens_own_socket: obstacle.is_none() && !hosts.uses_socket_activation(),
-        blocker: obstacle,
+        opens_own_socket: blocker.is_none() && !hosts.uses_socket_activation(),
+        blocker,
         tcp,
     })
 }
 
 /// Finds the unit file or drop-in that makes dockerd open a socket itself.
 async fn file_with_options() -> anyhow::Result<Option<String>> {
-    let own = property("docker.service", "FragmentPath").await?;
-    let more = property("docker.service", "DropInPaths").await?;
-    let mut files = own.split_whitespace().chain(more.split_whitespace()).rev();
+    let unit_file = property("docker.service", "FragmentPath").await?;
+    let drop_ins = property("docker.service", "DropInPaths").await?;
+    let mut files = unit_file
+        .split_whitespace()
+        .chain(drop_ins.split_whitespace())
+        .rev();
     let has_options = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.contains("unix://"));
     Ok(files.find(has_options).map(String::from))
 }
@@ -246,11 +249,11 @@ async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::
     if was_off {
         say!("switched live-restore on in {DAEMON_JSON}: containers go on while Docker restarts");
     }
-    let read = match is_active("docker.service").await? {
+    let reloaded = match is_active("docker.service").await? {
         true => reload(engine, true).await,
         false => Ok(()),
     };
-    if let Err(error) = read {
+    if let Err(error) = reloaded {
         if was_off {
             live_restore::remove_option(Path::new(DAEMON_JSON))?;
         }
@@ -285,7 +288,7 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
 
 /// Moves the Engine's socket and starts the relay. `was_off` is true if live-restore was off before. `opens_own` is true if dockerd does not use systemd's socket activation yet.
 async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
-    let remark = if was_off { LIVE_RESTORE_MARKER } else { "" };
+    let marker = if was_off { LIVE_RESTORE_MARKER } else { "" };
     let before = fs::read_to_string(DROP_IN).unwrap_or_default();
     let settings = Path::new(DAEMON_JSON);
     let planned = if opens_own {
@@ -294,12 +297,12 @@ async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -
         None
     };
     let hosts = match &planned {
-        Some((_, remark)) => remark,
+        Some((_, marker)) => marker,
         // Keep the undo comment of an earlier attempt, if there is one.
         None => listen_addresses::undo_comment(&before).unwrap_or_default(),
     };
     let text = format!(
-        "# Made by `skep docker-socket take`, removed by `skep docker-socket release`.\n{remark}\n{hosts}\n\
+        "# Made by `skep docker-socket take`, removed by `skep docker-socket release`.\n{marker}\n{hosts}\n\
          [Socket]\nListenStream=\nListenStream={ENGINE_SOCKET}\n"
     );
     let dir = Path::new(DROP_IN).parent().context("the drop-in has a folder")?;
@@ -344,9 +347,9 @@ fn has_live_restore_marker(path: &str) -> bool {
     fs::read_to_string(path).is_ok_and(|text| text.contains(LIVE_RESTORE_MARKER))
 }
 
-fn remove(path: Option<&Path>, how: impl Fn(&Path) -> std::io::Result<()>) -> anyhow::Result<()> {
+fn remove(path: Option<&Path>, remove_fn: impl Fn(&Path) -> std::io::Result<()>) -> anyhow::Result<()> {
     let Some(path) = path else { return Ok(()) };
-    default_if_not_found(how(path)).with_context(|| format!("remove {}", path.display()))
+    default_if_not_found(remove_fn(path)).with_context(|| format!("remove {}", path.display()))
 }
 
 async fn switch_live_restore_off() -> anyhow::Result<()> {

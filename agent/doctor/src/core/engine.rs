@@ -38,16 +38,16 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
 
 /// Checks that docker commands reach Skep. `is_pre_install` is true if Skep is not installed yet, or if the host is not in a swarm yet.
 pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Finding> {
-    let obstacle = listening.blocker.as_ref().filter(|_| is_pre_install);
-    let obstacle = obstacle.map(|(text, remedy)| Finding::error("docker-socket", text, remedy));
-    let around = (!listening.tcp.is_empty()).then(|| {
+    let blocker = listening.blocker.as_ref().filter(|_| is_pre_install);
+    let blocker = blocker.map(|(text, remedy)| Finding::error("docker-socket", text, remedy));
+    let tcp_bypass = (!listening.tcp.is_empty()).then(|| {
         Finding::warning(
             "docker-tcp",
             tcp_bypass_warning(&listening.tcp),
             TCP_BYPASS_REMEDY,
         )
     });
-    obstacle.into_iter().chain(around).collect()
+    blocker.into_iter().chain(tcp_bypass).collect()
 }
 
 /// Checks the Engine's version and settings. `is_pre_install` is true if Skep is not installed yet.

@@ -71,12 +71,12 @@ fn tables(facts: &Facts, packet: &Packet<'_>) -> Vec<(String, Table)> {
         .iter()
         .filter_map(|saved| iptables::filter_table(saved, packet));
     let mut tables: Vec<_> = saved.map(|table| ("iptables".to_string(), table)).collect();
-    let is_shown = !tables.is_empty();
+    let has_iptables = !tables.is_empty();
     let others = nft::tables(&facts.ruleset, packet);
     tables.extend(
         others
             .into_iter()
-            .filter(|(name, _)| !is_shown || name != "ip filter"),
+            .filter(|(name, _)| !has_iptables || name != "ip filter"),
     );
     tables
 }
@@ -130,7 +130,7 @@ fn zone(table: &Table) -> &str {
     let zones = table.get("filter_INPUT_ZONES");
     let mut rules = zones.into_iter().flat_map(|chain| &chain.rules);
     let zone = rules.find_map(|rule| match &rule.action {
-        Action::Goto(chain) if rule.fit == RuleMatch::Yes => chain.strip_prefix("filter_IN_"),
+        Action::Goto(chain) if rule.match_result == RuleMatch::Yes => chain.strip_prefix("filter_IN_"),
         _ => None,
     });
     zone.unwrap_or("public")
@@ -193,22 +193,22 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
 /// Warns about `DOCKER-USER` rules that are meant to close published ports. Packets to Skep's published ports
 /// bypass this chain.
 fn check_docker_user(facts: &Facts) -> Option<Finding> {
-    let closes = |saved: &str, rule: &str| {
+    let blocks = |saved: &str, rule: &str| {
         let mut words = rule
             .split(' ')
             .skip_while(|word| *word != "-j" && *word != "-g")
             .skip(1);
         match words.next() {
             Some("DROP" | "REJECT") => true,
-            Some(chain) => iptables::rules_of(saved, chain)
+            Some(chain) => iptables::chain_rules(saved, chain)
                 .iter()
                 .any(|rule| rule.contains("-j DROP") || rule.contains("-j REJECT")),
             None => false,
         }
     };
     let all = facts.saved.iter().flat_map(|saved| {
-        let rules = iptables::rules_of(saved, DOCKER_USER);
-        rules.into_iter().filter(move |rule| closes(saved, rule))
+        let rules = iptables::chain_rules(saved, DOCKER_USER);
+        rules.into_iter().filter(move |rule| blocks(saved, rule))
     });
     let rules: Vec<&str> = all.collect();
     if rules.is_empty() || facts.has_allow_lists {

@@ -220,14 +220,14 @@ fn check_network(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-fn check_certificate((issued, ends): (i64, i64), now: i64) -> Option<Finding> {
-    let left = ends - now;
+fn check_certificate((issued, expires): (i64, i64), now: i64) -> Option<Finding> {
+    let left = expires - now;
     let text = if left <= 0 {
         format!(
             "the certificate of this node ended {} ago, so no manager talks to it",
             format_duration(-left)
         )
-    } else if left * CERT_EXPIRY_DIVISOR < ends - issued {
+    } else if left * CERT_EXPIRY_DIVISOR < expires - issued {
         format!(
             "the certificate of this node ends in {} and was not renewed",
             format_duration(left)

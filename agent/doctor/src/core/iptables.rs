@@ -12,9 +12,9 @@ pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
     let mut table = Table::new();
     for line in lines.take_while(|line| *line != "COMMIT") {
         if let Some(chain) = line.strip_prefix(':') {
-            let mut words = chain.split(' ');
-            let name = words.next()?;
-            let policy = words.next()?;
+            let mut fields = chain.split(' ');
+            let name = fields.next()?;
+            let policy = fields.next()?;
             let chain = Chain {
                 hook: (policy != "-").then(|| name.to_lowercase()),
                 drop_policy: (policy == "DROP").then(|| format!("iptables -P {name} DROP")),
@@ -38,7 +38,7 @@ pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
 }
 
 /// Rules of a chain, as `iptables-save` prints them, without `-A` and the chain's name.
-pub fn rules_of<'a>(saved: &'a str, chain: &str) -> Vec<&'a str> {
+pub fn chain_rules<'a>(saved: &'a str, chain: &str) -> Vec<&'a str> {
     let start = format!("-A {chain} ");
     let rules = saved.lines().filter_map(|line| line.strip_prefix(&start));
     rules.collect()
@@ -47,7 +47,7 @@ pub fn rules_of<'a>(saved: &'a str, chain: &str) -> Vec<&'a str> {
 fn parse_rule(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
     let words = split_words(rule);
     let mut words = words.iter().map(String::as_str).peekable();
-    let mut fit = RuleMatch::Yes;
+    let mut match_result = RuleMatch::Yes;
     let mut action = Action::Continue;
     let mut is_inverted = false;
     while let Some(word) = words.next() {
@@ -71,12 +71,12 @@ fn parse_rule(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
                 };
                 break;
             }
-            _ => fit = fit.min(match_option(word, value, packet).invert_if(is_inverted)),
+            _ => match_result = match_result.min(match_option(word, value, packet).invert_if(is_inverted)),
         }
         is_inverted = false;
     }
     Rule {
-        fit,
+        match_result,
         action,
         text: format!("iptables {line}"),
     }

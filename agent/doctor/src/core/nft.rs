@@ -16,12 +16,12 @@ pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
         let rule = &object["rule"];
         if let Some((table, name)) = table_and_chain(chain, "name") {
             let drops = chain["policy"] == "drop";
-            let made = Chain {
+            let parsed = Chain {
                 hook: (chain["type"] == "filter").then(|| str_field(chain, "hook").to_string()),
                 drop_policy: drops.then(|| format!("the policy of chain {name} in nftables table {table}")),
                 rules: Vec::new(),
             };
-            tables.entry(table).or_default().insert(name, made);
+            tables.entry(table).or_default().insert(name, parsed);
         } else if let Some((table, name)) = table_and_chain(rule, "chain") {
             let text = format!("a rule of chain {name} in nftables table {table}");
             let chain = tables.entry(table).or_default().entry(name).or_default();
@@ -46,25 +46,25 @@ fn str_field<'a>(object: &'a Value, key: &str) -> &'a str {
 
 /// Parses one rule. A verdict map yields one rule for each of its elements.
 fn parse_rule(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> {
-    let mut fit = RuleMatch::Yes;
-    let rule = |fit, action| Rule {
-        fit,
+    let mut match_result = RuleMatch::Yes;
+    let rule = |match_result, action| Rule {
+        match_result,
         action,
         text: text.to_string(),
     };
     for statement in statements.as_array().into_iter().flatten() {
         if let Some(action) = verdict(statement) {
-            return vec![rule(fit, action)];
+            return vec![rule(match_result, action)];
         }
         if let Some(map) = statement.get("vmap") {
             let elements = map["data"]["set"].as_array().into_iter().flatten();
             let rules = elements.filter_map(|element| {
-                let fits = match_expr(&map["key"], &element[0], packet);
-                Some(rule(fit.min(fits), verdict(&element[1])?))
+                let element_match = match_expr(&map["key"], &element[0], packet);
+                Some(rule(match_result.min(element_match), verdict(&element[1])?))
             });
             return rules.collect();
         }
-        fit = fit.min(match statement.get("match") {
+        match_result = match_result.min(match statement.get("match") {
             Some(test) => match_expr(&test["left"], &test["right"], packet).invert_if(test["op"] == "!="),
             None if ["counter", "log", "comment"]
                 .iter()

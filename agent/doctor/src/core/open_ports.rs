@@ -74,7 +74,9 @@ fn for_each_node(nodes: &[String], command: impl Fn(&str) -> String) -> String {
 /// A rule for all TCP ports, and one for all UDP ports.
 fn by_protocol(closed: &[(&str, u16)], rule: impl Fn(&str, &str) -> String) -> Vec<String> {
     let rules = ["tcp", "udp"].into_iter().filter_map(|protocol| {
-        let ports = closed.iter().filter(|(of, _)| *of == protocol);
+        let ports = closed
+            .iter()
+            .filter(|(port_protocol, _)| *port_protocol == protocol);
         let ports: Vec<String> = ports.map(|(_, port)| port.to_string()).collect();
         (!ports.is_empty()).then(|| rule(protocol, &ports.join(",")))
     });

@@ -29,8 +29,8 @@ pub enum RuleMatch {
 }
 
 impl RuleMatch {
-    pub fn from_bool(fits: bool) -> RuleMatch {
-        if fits { RuleMatch::Yes } else { RuleMatch::No }
+    pub fn from_bool(is_match: bool) -> RuleMatch {
+        if is_match { RuleMatch::Yes } else { RuleMatch::No }
     }
 
     pub fn invert_if(self, is_inverted: bool) -> RuleMatch {
@@ -63,7 +63,7 @@ pub enum Action {
 
 #[derive(Clone, Debug)]
 pub struct Rule {
-    pub fit: RuleMatch,
+    pub match_result: RuleMatch,
     pub action: Action,
     /// The rule as shown to the user.
     pub text: String,
@@ -104,7 +104,7 @@ pub fn dropped_by(table: &Table, hook: &str) -> Option<String> {
 
 fn evaluate(table: &Table, rules: &[Rule]) -> Verdict {
     for (number, rule) in rules.iter().enumerate() {
-        if rule.fit == RuleMatch::No {
+        if rule.match_result == RuleMatch::No {
             continue;
         }
         let evaluate_chain = |chain: &String| {
@@ -123,7 +123,7 @@ fn evaluate(table: &Table, rules: &[Rule]) -> Verdict {
                 decided => decided,
             },
         };
-        return match rule.fit {
+        return match rule.match_result {
             RuleMatch::Yes => outcome,
             _ => outcome.max(evaluate(table, &rules[number + 1..])),
         };
@@ -137,7 +137,7 @@ mod tests {
 
     fn rule(fit: RuleMatch, action: Action) -> Rule {
         Rule {
-            fit,
+            match_result: fit,
             action,
             text: "the rule".to_string(),
         }

@@ -62,13 +62,13 @@ pub async fn gather(
         .flatten()
         .map(existing_ancestor)
         .collect();
-    let written = directories.first().cloned();
+    let probe_dir = directories.first().cloned();
     let sync = tokio::task::spawn_blocking(move || {
-        written
+        probe_dir
             .map(|directory| measure_sync_latency(&directory))
             .transpose()
     });
-    let names = Identity::stored_names(state_dir);
+    let names = Identity::stored_claims(state_dir);
     // The agent reports an unreadable certificate itself.
     let names = names.ok().flatten();
     Ok(Facts {
@@ -126,8 +126,8 @@ async fn probe_vxlan() -> anyhow::Result<()> {
 
 /// The directory, or its nearest existing ancestor.
 fn existing_ancestor(directory: &Path) -> PathBuf {
-    let mut above = directory.ancestors();
-    above
+    let mut ancestors = directory.ancestors();
+    ancestors
         .find(|path| path.is_dir())
         .unwrap_or(Path::new("/"))
         .to_path_buf()
@@ -166,8 +166,8 @@ fn measure_sync_latency(directory: &Path) -> anyhow::Result<(PathBuf, Duration)>
     let times: std::io::Result<Vec<Duration>> = (0..SYNC_SAMPLES).map(|_| write()).collect();
     fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
     // A failed write means a full disk, which is reported separately.
-    let quickest = times.ok().and_then(|times| times.into_iter().min());
-    Ok((directory.to_path_buf(), quickest.unwrap_or_default()))
+    let fastest = times.ok().and_then(|times| times.into_iter().min());
+    Ok((directory.to_path_buf(), fastest.unwrap_or_default()))
 }
 
 /// Used and max conntrack entries. Returns `None` if conntrack is not loaded yet.
@@ -232,17 +232,17 @@ async fn rp_filtered_peers(agent_report: &AgentReport) -> anyhow::Result<Option<
     if !sysctl::has_strict_rp_filter(&underlay.name)? {
         return Ok(None);
     }
-    let mut others = Vec::new();
+    let mut filtered = Vec::new();
     for &peer in &member.peers {
         if links
             .egress_ifindex(peer)
             .await?
             .is_some_and(|interface| interface != underlay.index)
         {
-            others.push(peer);
+            filtered.push(peer);
         }
     }
-    Ok((!others.is_empty()).then(|| (underlay.name.clone(), others)))
+    Ok((!filtered.is_empty()).then(|| (underlay.name.clone(), filtered)))
 }
 
 #[cfg(test)]
@@ -271,7 +271,7 @@ mod tests {
             .unwrap();
         let identity = Identity::from_pem(cert_pem, key_pem, authority.root_pem.clone()).unwrap();
         identity.store(dir.path(), None).unwrap();
-        let names = Identity::stored_names(dir.path()).unwrap().unwrap();
+        let names = Identity::stored_claims(dir.path()).unwrap().unwrap();
         let facts = Facts {
             certificate: Some((names.issued, names.not_after)),
             now: Clock::default().now_s(),

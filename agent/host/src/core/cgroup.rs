@@ -39,7 +39,7 @@ pub fn parse_mounts(text: &str) -> CgroupMounts {
 pub fn cgroup_dir(mounts: &CgroupMounts, groups: &str, controller: &str) -> Option<PathBuf> {
     let group = groups.lines().find_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let is_match = controllers.split(',').any(|one| one == controller);
+        let is_match = controllers.split(',').any(|name| name == controller);
         is_match.then_some(group)
     })?;
     let (mount_point, root) = mounts.get(controller)?;

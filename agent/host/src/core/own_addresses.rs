@@ -14,14 +14,14 @@ const DEFAULT_LISTEN_ADDR: &str = "0.0.0.0:2377";
 
 /// The addresses of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OwnAddresses {
+pub struct NodeAddresses {
     pub listen: SocketAddr,
     pub advertise: SocketAddr,
     pub data_path: IpAddr,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OwnAddressError {
+pub enum NodeAddressError {
     #[error(transparent)]
     Address(#[from] AddressError),
     #[error(
@@ -42,7 +42,7 @@ pub fn is_local_address(address: IpAddr, interfaces: &[Interface]) -> bool {
     on_interface || address.is_loopback() || address.is_unspecified()
 }
 
-impl OwnAddresses {
+impl NodeAddresses {
     /// Whether the advertised address belongs to another host. An address behind NAT was never on a NIC (`was_on_nic` is false). Such an address remains valid as long as this host has the local data path address.
     fn is_lost(&self, was_on_nic: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
         !is_local_address(self.advertise.ip(), interfaces)
@@ -61,7 +61,7 @@ impl OwnAddresses {
         nat: Option<Nat>,
         preferred: Option<IpAddr>,
         interfaces: &[Interface],
-    ) -> Result<OwnAddresses, OwnAddressError> {
+    ) -> Result<NodeAddresses, NodeAddressError> {
         let is_local = |address| is_local_address(address, interfaces);
         let named_listen = match options.listen.as_str() {
             "" | DEFAULT_LISTEN_ADDR => None,
@@ -83,7 +83,7 @@ impl OwnAddresses {
             match listening.or(preferred) {
                 Some(address) => SocketAddr::new(address, port),
                 None => address::advertise("", port, interfaces)
-                    .map_err(|error| OwnAddressError::NoNewAddress(self.advertise.ip(), error))?
+                    .map_err(|error| NodeAddressError::NoNewAddress(self.advertise.ip(), error))?
                     .into(),
             }
         } else {
@@ -105,12 +105,12 @@ impl OwnAddresses {
             text => address::data_path(text, interfaces)?,
         };
         // Only the user knows whether a non-local address is behind NAT or belonged to a lost host.
-        let is_named =
+        let is_explicit =
             !options.data_path.is_empty() || (!options.advertise.is_empty() && data_path == advertise.ip());
-        if !is_named && !is_local(local_address(nat, data_path)) {
-            return Err(OwnAddressError::DataPath(data_path));
+        if !is_explicit && !is_local(local_address(nat, data_path)) {
+            return Err(NodeAddressError::DataPath(data_path));
         }
-        Ok(OwnAddresses {
+        Ok(NodeAddresses {
             listen: address::listen_for(listen, advertise.ip()),
             advertise,
             data_path,
@@ -124,9 +124,9 @@ mod tests {
 
     /// `stored` and the result list the listen, advertise and data path address. `options` has the same form,
     /// with `-` for an unset option.
-    fn next(stored: &str, options: &str, host: &[&str]) -> Result<String, OwnAddressError> {
+    fn next(stored: &str, options: &str, host: &[&str]) -> Result<String, NodeAddressError> {
         let words: Vec<&str> = stored.split(' ').collect();
-        let stored = OwnAddresses {
+        let stored = NodeAddresses {
             listen: words[0].parse().unwrap(),
             advertise: words[1].parse().unwrap(),
             data_path: words[2].parse().unwrap(),
@@ -191,12 +191,12 @@ mod tests {
         let cards = ["10.0.0.9", "10.1.0.9"];
         assert!(matches!(
             next(USUAL, NONE, &cards),
-            Err(OwnAddressError::NoNewAddress(..))
+            Err(NodeAddressError::NoNewAddress(..))
         ));
         let private = "0.0.0.0:2377 10.0.0.1:2377 10.1.0.1";
         assert!(matches!(
             next(private, "- eth0 -", &cards),
-            Err(OwnAddressError::DataPath(_))
+            Err(NodeAddressError::DataPath(_))
         ));
         assert_eq!(
             next(private, "- eth0 eth1", &cards).unwrap(),

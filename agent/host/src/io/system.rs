@@ -54,7 +54,7 @@ pub fn interfaces() -> Result<Vec<Interface>, SystemError> {
 ///
 /// # Errors
 /// [`SystemError::Route`].
-pub fn address_towards(remote: SocketAddr) -> Result<IpAddr, SystemError> {
+pub fn source_address_for(remote: SocketAddr) -> Result<IpAddr, SystemError> {
     let lookup = || {
         let socket = UdpSocket::bind((wildcard(remote.ip()), 0))?;
         socket.connect(remote)?;

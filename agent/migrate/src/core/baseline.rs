@@ -49,16 +49,16 @@ impl Baseline {
             .values()
             .filter(|service| !is_job(&service.spec) && service.cron.is_none());
         for service in steady {
-            let now = RunningService {
+            let current = RunningService {
                 name: service.spec.name.clone(),
                 spec_digest: spec_digest(&service.spec),
                 tasks: running_tasks(service, hosts, |_| true),
             };
             let earlier = self.services.get(&service.id);
             if earlier.is_none_or(|earlier| {
-                earlier.spec_digest != now.spec_digest || earlier.tasks.len() <= now.tasks.len()
+                earlier.spec_digest != current.spec_digest || earlier.tasks.len() <= current.tasks.len()
             }) {
-                self.services.insert(service.id.clone(), now);
+                self.services.insert(service.id.clone(), current);
             }
         }
     }
@@ -101,11 +101,11 @@ impl Baseline {
                 .values()
                 .any(|before| before.name == service.spec.name && !before.tasks.is_empty()),
         };
-        let wanted = docker
+        let scaled_up = docker
             .services
             .iter()
             .filter(|service| is_global(&service.spec) || replicas_of(&service.spec) > 0);
-        let mut expected = wanted.filter(|service| has_run(service));
+        let mut expected = scaled_up.filter(|service| has_run(service));
         expected.find_map(|service| not_running_in_docker(docker, service, 0))
     }
 }
@@ -130,11 +130,11 @@ fn running_tasks(
     let stable = spec.task.container.mounts.iter().filter(|mount| is_stable(mount));
     let targets: Vec<&str> = stable.map(|mount| mount.target.trim_end_matches('/')).collect();
     for (node_id, inventory) in hosts {
-        let own = inventory
+        let containers = inventory
             .tasks
             .iter()
             .filter(|task| task.service_id == service.id);
-        for container in own.filter(|task| task.is_running && include(task)) {
+        for container in containers.filter(|task| task.is_running && include(task)) {
             let node_id = node_id.clone();
             let mut mounts = container.mounts.clone();
             mounts.retain(|target, _| targets.contains(&target.as_str()));
@@ -162,8 +162,9 @@ fn compare(
     let needs_host = has_host_data(&service.spec) || is_global(&service.spec);
     let mut unmatched = Vec::new();
     for task in before {
-        let is_same =
-            |now: &RunningTask| now.mounts == task.mounts && (!needs_host || now.node_id == task.node_id);
+        let is_same = |current: &RunningTask| {
+            current.mounts == task.mounts && (!needs_host || current.node_id == task.node_id)
+        };
         match after.iter().position(is_same) {
             Some(index) => drop(after.remove(index)),
             None => unmatched.push(task),
@@ -172,10 +173,13 @@ fn compare(
     let line = |task: &RunningTask| {
         let outcome = match after.pop() {
             None => "does not run".to_string(),
-            Some(now) if now.mounts == task.mounts => {
-                format!("now runs on {}", skep.name_of_node(&now.node_id))
+            Some(current) if current.mounts == task.mounts => {
+                format!("now runs on {}", skep.name_of_node(&current.node_id))
             }
-            Some(now) => format!("now has the mounts {:?} instead of {:?}", now.mounts, task.mounts),
+            Some(current) => format!(
+                "now has the mounts {:?} instead of {:?}",
+                current.mounts, task.mounts
+            ),
         };
         format!(
             "{}: the task that ran on {} {outcome}",
@@ -193,10 +197,10 @@ fn compare(
 /// The number of tasks that have completed since the migration, and that the restart policy does not replace.
 fn completed(skep: &ClusterState, service: &Service) -> usize {
     let policy = service.spec.task.restart.as_ref();
-    let may_end = policy.is_some_and(|policy| policy.condition() != RestartCondition::Any);
+    let may_exit = policy.is_some_and(|policy| policy.condition() != RestartCondition::Any);
     let tasks = skep.tasks.by(By::Service, &service.id);
     tasks
-        .filter(|task| may_end && task.startup_until != 0 && task.status.state() == TaskState::Complete)
+        .filter(|task| may_exit && task.startup_until != 0 && task.status.state() == TaskState::Complete)
         .count()
 }
 

@@ -86,13 +86,17 @@ impl Downtime {
 
 /// Estimates the downtime of services that are stopped in one swarm and then started in the other.
 pub fn for_services(specs: &[&ServiceSpec], measured: &HostMeasurements) -> Downtime {
-    let is_own = |container: &&Container| {
+    let is_included = |container: &&Container| {
         specs
             .iter()
             .any(|spec| container.service.as_ref() == Some(&spec.name))
     };
     let mut downtime = Downtime::default();
-    add_stop_time(&mut downtime, specs, measured.containers.iter().filter(is_own));
+    add_stop_time(
+        &mut downtime,
+        specs,
+        measured.containers.iter().filter(is_included),
+    );
     add_start_time(&mut downtime, specs, measured);
     downtime
 }
@@ -155,16 +159,18 @@ fn add_start_time(downtime: &mut Downtime, specs: &[&ServiceSpec], measured: &Ho
     let times = measured.containers.iter().filter_map(|container| container.start);
     // Containers that started together have slowed each other down, so the fastest start is the cost of one
     // container.
-    let one = times.filter(|time| *time < MAX_MEASURED_START_TIME).min();
+    let fastest_start = times.filter(|time| *time < MAX_MEASURED_START_TIME).min();
     let rounds = u32::try_from(count.div_ceil(measured.cpus.max(1).into())).unwrap_or(u32::MAX);
-    let source = if one.is_some() {
+    let source = if fastest_start.is_some() {
         "by their last start"
     } else {
         "assumed"
     };
     let reason = format!("the containers start ({count} of them, {source})");
     downtime.add(
-        one.unwrap_or(ASSUMED_START_STOP_TIME).saturating_mul(rounds),
+        fastest_start
+            .unwrap_or(ASSUMED_START_STOP_TIME)
+            .saturating_mul(rounds),
         &reason,
     );
     let waits = specs
@@ -201,16 +207,19 @@ fn task_count(spec: &ServiceSpec) -> u64 {
 /// Estimates the time until the first successful health check, or returns `None` if the service has no health
 /// check. Docker runs the first check one interval after the start.
 fn healthy_after(spec: &ServiceSpec, measured: &HostMeasurements) -> Option<Duration> {
-    let own = || {
+    let service_containers = || {
         measured
             .containers
             .iter()
-            .filter(|own| own.service.as_ref() == Some(&spec.name))
+            .filter(|service_containers| service_containers.service.as_ref() == Some(&spec.name))
     };
-    if let Some(time) = own().filter_map(|container| container.healthy_after).max() {
+    if let Some(time) = service_containers()
+        .filter_map(|container| container.healthy_after)
+        .max()
+    {
         return Some(time);
     }
-    let check = own().find_map(|container| container.health.as_ref());
+    let check = service_containers().find_map(|container| container.health.as_ref());
     let check = check.or(spec.task.container.healthcheck.as_ref())?;
     let or = |time: Nanos, default| if time > 0 { duration(time) } else { default };
     match check.test.first().map(String::as_str) {

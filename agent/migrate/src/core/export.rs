@@ -39,7 +39,7 @@ pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Exp
     }
     specs.sort_by_key(|spec| text(&spec["Name"]));
     let mut declared = Declarations::new(stack, networks);
-    let mut written = json!({});
+    let mut exported = json!({});
     let mut notes = Vec::new();
     for spec in specs {
         let name = text(&spec["Name"]);
@@ -53,12 +53,12 @@ pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Exp
         let (service, mut differences) = service::write(key, &mut rest, &mut declared);
         differences.extend(remaining(&rest));
         notes.extend(differences.iter().map(|note| format!("service {name}: {note}")));
-        written[key] = service;
+        exported[key] = service;
     }
     let (mut file, network_notes) = declared.finish();
     notes.extend(network_notes);
-    file["version"] = json!(version(&written));
-    put(&mut file, "services", written);
+    file["version"] = json!(version(&exported));
+    put(&mut file, "services", exported);
     Some(Export {
         file: yaml::write(&file),
         notes,

@@ -89,13 +89,13 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
         services.sort_by_key(|service| &service.spec.name);
         for service in services {
             let name = &service.spec.name;
-            let own = service.spec.labels.get(allow_list::LABEL);
+            let existing_label = service.spec.labels.get(allow_list::LABEL);
             let clients = match user_rule(Some(name.as_str())) {
                 Some(user_rule) => {
                     AddressSet::from_allow_list(&allow_list::parse(&user_rule.networks).unwrap_or_default())
                 }
                 // The label is in the service's stack file already.
-                None if own.is_some_and(|label| allow_list::parse(label).is_ok()) => continue,
+                None if existing_label.is_some_and(|label| allow_list::parse(label).is_ok()) => continue,
                 None => firewall.translate(old, &hosts, service),
             };
             default = default.intersection(&clients);
@@ -116,7 +116,7 @@ impl Firewall {
     /// connect.
     fn translate(&mut self, old: &OldSwarm, hosts: &[Host<'_>], service: &OldService) -> AddressSet {
         let name = &service.spec.name;
-        let Verdict { clients, mut reasons } = Verdict::evaluate(hosts, &ports_of(old, service));
+        let Verdict { clients, mut reasons } = Verdict::evaluate(hosts, &filtered_ports(old, service));
         let cannot_limit = |port: &&PortConfig| port.published_port == 0 || port.protocol() == Protocol::Sctp;
         if let Some(port) = service
             .ports
@@ -267,7 +267,7 @@ impl Verdict {
 }
 
 /// The ports of `service` whose packets pass through `DOCKER-USER`, each with its name.
-fn ports_of(old: &OldSwarm, service: &OldService) -> Vec<(String, Port<'static>)> {
+fn filtered_ports(old: &OldSwarm, service: &OldService) -> Vec<(String, Port<'static>)> {
     let attachments = networks_of(&service.spec);
     let is_used = |id: &String| attachments.iter().any(|network| network.target == *id);
     let networks = Vec::from_iter(old.networks.iter().filter(|network| is_used(&network.id)));

@@ -50,21 +50,21 @@ pub fn groups(state: &ClusterState) -> Vec<Group> {
             .iter()
             .filter_map(|attachment| state.networks.get(&attachment.target));
         let overlays = networks.filter(|network| !network.spec.is_node_local());
-        let mut own = Group {
+        let mut group = Group {
             members: BTreeSet::from([member]),
             networks: overlays.map(|network| network.spec.name.clone()).collect(),
             services: BTreeSet::from([service.id.clone()]),
         };
-        let touches = |other: &mut Group| {
-            !other.members.is_disjoint(&own.members) || !other.networks.is_disjoint(&own.networks)
+        let overlaps = |other: &mut Group| {
+            !other.members.is_disjoint(&group.members) || !other.networks.is_disjoint(&group.networks)
         };
-        let touched: Vec<Group> = groups.extract_if(.., touches).collect();
-        for other in touched {
-            own.members.extend(other.members);
-            own.networks.extend(other.networks);
-            own.services.extend(other.services);
+        let overlapping: Vec<Group> = groups.extract_if(.., overlaps).collect();
+        for other in overlapping {
+            group.members.extend(other.members);
+            group.networks.extend(other.networks);
+            group.services.extend(other.services);
         }
-        groups.push(own);
+        groups.push(group);
     }
     groups.sort();
     groups

@@ -60,7 +60,7 @@ pub fn copy_services(state: &mut ClusterState, from: &ClusterState, ids: &BTreeS
         state
             .tasks
             .extend(tasks.map(|(id, task)| (id.clone(), task.clone())));
-        for id in needed_by(&service.spec) {
+        for id in dependency_ids(&service.spec) {
             state
                 .networks
                 .extend(from.networks.get(id).map(|found| (id.clone(), found.clone())));
@@ -74,7 +74,7 @@ pub fn copy_services(state: &mut ClusterState, from: &ClusterState, ids: &BTreeS
     }
 }
 
-fn needed_by(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
+fn dependency_ids(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
     let networks = networks_of(spec).iter().map(|network| &network.target);
     networks.chain(references(&spec.task.container).map(|(_, reference)| &reference.id))
 }
@@ -101,7 +101,9 @@ pub fn import(
     scope: ImportScope,
 ) -> Result<Import, ImportError> {
     let services = || ids.iter().filter_map(|id| from.services.get(id));
-    let needed: BTreeSet<&String> = services().flat_map(|service| needed_by(&service.spec)).collect();
+    let needed: BTreeSet<&String> = services()
+        .flat_map(|service| dependency_ids(&service.spec))
+        .collect();
     let mut state = skep.clone();
     let mut import = Import::default();
     for (id, what, change) in missing(from, skep) {
@@ -124,13 +126,13 @@ pub fn import(
     });
     for service in services {
         let change = match skep.service_named(&service.spec.name) {
-            Some(known) if known.id != service.id => {
+            Some(existing) if existing.id != service.id => {
                 return Err(ImportError::OnBothSides(service.spec.name.clone()));
             }
-            Some(known) if known.spec == service.spec => continue,
-            Some(known) => Change::UpdateService(UpdateService {
-                id: known.id.clone(),
-                version: known.meta.version,
+            Some(existing) if existing.spec == service.spec => continue,
+            Some(existing) => Change::UpdateService(UpdateService {
+                id: existing.id.clone(),
+                version: existing.meta.version,
                 spec: service.spec.clone(),
                 rollback: false,
             }),

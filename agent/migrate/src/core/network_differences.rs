@@ -49,8 +49,8 @@ fn service_differences(state: &ClusterState, service: &Service) -> impl Iterator
         .any(|port| port.publish_mode() == PublishMode::Ingress);
     // In Swarm, the container has one more interface, on docker_gwbridge.
     let last_interface = format!("eth{}", overlays + usize::from(in_mesh));
-    let words = setting_tokens(container);
-    let addresses: Vec<IpAddr> = words.iter().filter_map(|word| word.parse().ok()).collect();
+    let tokens = setting_tokens(container);
+    let addresses: Vec<IpAddr> = tokens.iter().filter_map(|word| word.parse().ok()).collect();
     let ingress = state.ingress().into_iter().flat_map(|network| &network.ipam);
     let mut ingress = ingress.filter_map(|ipam| ipam.subnet.parse::<IpNet>().ok());
     let may_route = container
@@ -65,7 +65,7 @@ fn service_differences(state: &ClusterState, service: &Service) -> impl Iterator
         (
             (overlays > 0 || in_mesh)
                 && !has_local_network
-                && words
+                && tokens
                     .iter()
                     .flat_map(|word| word.split('.'))
                     .any(|part| part == last_interface),
@@ -74,7 +74,7 @@ fn service_differences(state: &ClusterState, service: &Service) -> impl Iterator
         (
             overlays > 0
                 && (addresses.iter().any(IpAddr::is_multicast)
-                    || words.iter().any(|word| word.contains("multicast"))),
+                    || tokens.iter().any(|word| word.contains("multicast"))),
             "its settings mention multicast, which overlay networks do not carry, even within one node",
         ),
         (
@@ -101,8 +101,8 @@ fn setting_tokens(container: &ContainerSpec) -> Vec<String> {
         .into_iter()
         .flatten()
         .chain(container.sysctls.keys());
-    let words = texts.flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.'));
-    words.map(str::to_lowercase).collect()
+    let tokens = texts.flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.'));
+    tokens.map(str::to_lowercase).collect()
 }
 
 fn host_differences(host: &HostRules) -> Vec<String> {

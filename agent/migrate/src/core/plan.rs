@@ -77,7 +77,7 @@ fn counts(state: &ClusterState) -> String {
     all.join(", ")
 }
 
-fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
+fn nodes(old: &OldSwarm, local_id: &str) -> Vec<String> {
     let line = |node: &Node| {
         let mut facts = vec![
             node.spec.role().as_str().to_string(),
@@ -90,12 +90,12 @@ fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
                 .iter()
                 .map(|(key, value)| format!("{key}={value}")),
         );
-        let own = if node.id == own_id { " (this host)" } else { "" };
-        format!("{}{own}: {}", node_name(node), facts.join(", "))
+        let suffix = if node.id == local_id { " (this host)" } else { "" };
+        format!("{}{suffix}: {}", node_name(node), facts.join(", "))
     };
     let mut lines: Vec<String> = old.nodes.iter().map(line).collect();
     lines.sort();
-    if !old.nodes.iter().any(|node| node.id == own_id) {
+    if !old.nodes.iter().any(|node| node.id == local_id) {
         lines.push("this host is none of them, and would be a new manager".to_string());
     }
     lines

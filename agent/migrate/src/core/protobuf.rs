@@ -67,7 +67,7 @@ impl<'a> Message<'a> {
     }
 
     pub fn has(&self, tag: u64) -> bool {
-        self.fields.iter().any(|(own, _)| *own == tag)
+        self.fields.iter().any(|(field_tag, _)| *field_tag == tag)
     }
 
     /// Whether any field was not read.
@@ -102,7 +102,7 @@ impl<'a> Message<'a> {
     }
 
     fn take(&mut self, tag: u64) -> Vec<Value<'a>> {
-        let taken = self.fields.extract_if(.., |(own, _)| *own == tag);
+        let taken = self.fields.extract_if(.., |(field_tag, _)| *field_tag == tag);
         taken.map(|(_, value)| value).collect()
     }
 
@@ -196,8 +196,8 @@ impl<'a> Message<'a> {
     }
 
     fn inner<T>(&mut self, bytes: &'a [u8], name: &str, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
-        let (value, remarks) = read(bytes, reader);
-        self.issues.extend(remarks.into_iter().map(|remark| match remark {
+        let (value, issues) = read(bytes, reader);
+        self.issues.extend(issues.into_iter().map(|issue| match issue {
             FieldIssue::Unknown(path) => FieldIssue::Unknown(format!("{name}, {path}")),
             FieldIssue::Unreadable(path) => FieldIssue::Unreadable(format!("{name}, {path}")),
             unsupported => unsupported,
@@ -214,8 +214,8 @@ impl<'a> Message<'a> {
     /// Reads a `google.protobuf.Duration` or `Timestamp`.
     pub fn nanos(&mut self, tag: u64) -> Option<Nanos> {
         self.optional(tag, "a time", |time| {
-            let whole = time.int64(1).saturating_mul(1_000_000_000);
-            whole.saturating_add(time.int64(2))
+            let seconds_in_nanos = time.int64(1).saturating_mul(1_000_000_000);
+            seconds_in_nanos.saturating_add(time.int64(2))
         })
     }
 

@@ -42,7 +42,7 @@ impl Hold {
         }
     }
 
-    pub fn runs(&self) -> bool {
+    pub fn needs_running_container(&self) -> bool {
         !matches!(self, Hold::OtherVolumes(_))
     }
 
@@ -124,18 +124,18 @@ fn is_current(inventory: &Inventory, task: &TaskContainer) -> bool {
 
 /// Returns the holds that must remain after `holds` are released. They cover the volumes and images that a task used before the migration and that no container uses now, such as anonymous volumes or the volume of a finished job. `in_use` has the volumes and image ids of all other containers.
 pub fn retained(holds: &[Hold], in_use: &BTreeSet<String>) -> Vec<Hold> {
-    let mut kept = Vec::new();
+    let mut remaining = Vec::new();
     let mut volumes = BTreeMap::new();
     for hold in holds {
         match hold {
             Hold::LocalVolumes(held) => volumes.extend(held.clone()),
-            Hold::Image { id, user: Some(_) } if !in_use.contains(id) => kept.push(hold.clone()),
+            Hold::Image { id, user: Some(_) } if !in_use.contains(id) => remaining.push(hold.clone()),
             _ => {}
         }
     }
     volumes.retain(|volume, user| user.is_some() && !in_use.contains(volume));
-    kept.extend((!volumes.is_empty()).then_some(Hold::LocalVolumes(volumes)));
-    kept
+    remaining.extend((!volumes.is_empty()).then_some(Hold::LocalVolumes(volumes)));
+    remaining
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use skep_model::*;
 use skep_network::core::port_forwarding::table::{ForwardedPort, ForwardingTable};
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{
-    ClusterState, is_assigned, is_job, is_wanted, node_name, replicas_of, task_name,
+    ClusterState, is_assigned, is_job, node_name, replicas_of, should_run, task_name,
 };
 
 use super::forwarded_ports::{forwardable_ports, would_trust_hosts};
@@ -42,7 +42,7 @@ pub fn service_nodes_in_skep(state: &ClusterState) -> ServiceNodes {
     let running = state
         .tasks
         .values()
-        .filter(|task| is_wanted(task) && is_running(task));
+        .filter(|task| should_run(task) && is_running(task));
     group_by_service(running.map(|task| (&task.service_id, &task.node_id)))
 }
 
@@ -72,7 +72,7 @@ pub fn not_running(skep: &ClusterState, id: &str, before: &ServiceNodes) -> Opti
     let tasks = skep
         .tasks
         .values()
-        .filter(|task| task.service_id == id && is_wanted(task));
+        .filter(|task| task.service_id == id && should_run(task));
     let tasks: Vec<&Task> = tasks.map(|task| &**task).collect();
     // Completed tasks count too, because the restart policy may not replace them.
     let has_started = |task: &&Task| is_running(task) || task.status.state() == TaskState::Complete;
@@ -168,18 +168,18 @@ impl Side<'_> {
 /// Resolves conflicts between services that share a host-mode port. A host that serves the port does not
 /// forward it, and no host forwards it twice.
 fn resolve_conflicts(ports: &[ForwardedPort]) -> Vec<ForwardedPort> {
-    let mut kept: Vec<ForwardedPort> = Vec::new();
+    let mut resolved: Vec<ForwardedPort> = Vec::new();
     for port in ports.iter().filter(|port| !port.to.is_empty()) {
         let is_same = |other: &&ForwardedPort| (other.protocol, other.number) == (port.protocol, port.number);
         let serving = ports.iter().filter(is_same).flat_map(|other| &other.to);
-        let forwarding = kept.iter().filter(is_same).flat_map(|other| &other.from);
+        let forwarding = resolved.iter().filter(is_same).flat_map(|other| &other.from);
         let taken: BTreeSet<Ipv4Addr> = serving.chain(forwarding).copied().collect();
-        kept.push(ForwardedPort {
+        resolved.push(ForwardedPort {
             from: &port.from - &taken,
             ..port.clone()
         });
     }
-    kept
+    resolved
 }
 
 /// Returns the reason if a service is not running in Docker Swarm after `undo`. Only services that ran in

@@ -47,18 +47,18 @@ impl MigrationState<'_> {
     pub fn steps(&self, mut first: Option<&str>) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut moved = self.migrated.clone();
-        let mut left = self.groups();
+        let mut remaining_groups = self.groups();
         while self.nodes.iter().any(|node| !moved.contains(&node.id)) {
-            let after = self.after_next_batch(&moved, &left, first.take());
+            let after = self.after_next_batch(&moved, &remaining_groups, first.take());
             // Until half of the hosts are migrated, Docker Swarm has more capacity for the tasks.
-            let is_half = 2 * moved.len() >= self.nodes.len();
-            let goes_ahead = |group: &mut Group| {
-                let is_due = is_half || !self.can_stay(group, &after);
+            let is_half_done = 2 * moved.len() >= self.nodes.len();
+            let migrates_early = |group: &mut Group| {
+                let is_due = is_half_done || !self.can_stay(group, &after);
                 let can_go = !moved.is_empty() && self.missing_node(group, &moved).is_none();
                 (is_due && can_go) || !group.services.is_disjoint(&self.imported)
             };
-            let (overlapping, stopping): (Vec<Group>, Vec<Group>) = left
-                .extract_if(.., goes_ahead)
+            let (overlapping, stopping): (Vec<Group>, Vec<Group>) = remaining_groups
+                .extract_if(.., migrates_early)
                 .partition(|group| self.services(group).all(|service| may_overlap(&service.spec)));
             if !overlapping.is_empty() {
                 steps.push(Step::Overlap(overlapping));
@@ -69,7 +69,7 @@ impl MigrationState<'_> {
             }));
             steps.push(Step::Switch {
                 hosts: &after - &moved,
-                groups: left
+                groups: remaining_groups
                     .extract_if(.., |group| !self.can_stay(group, &after))
                     .collect(),
             });

@@ -176,12 +176,12 @@ impl Store {
                 return;
             }
             is_certain &= *index <= log.commit || self.members.len() == 1;
-            let rule = (!is_certain).then_some(unconfirmed);
+            let policy = (!is_certain).then_some(unconfirmed);
             let applied = keys
                 .decrypt(entry.encrypted)
                 .and_then(|plain| match entry.changes_members {
                     true => self.change_members(&plain),
-                    false => self.change_objects(&plain, rule),
+                    false => self.change_objects(&plain, policy),
                 });
             if applied.is_none() {
                 let text = format!("entry {index} of the log does not open with the key in swarm-node.key");
@@ -225,9 +225,9 @@ impl Store {
             let verb = action.uint64(1);
             let object = action.bytes(tag);
             let key = (kind, id(object));
-            if let Some(rule) = unconfirmed.filter(|_| self.changes_settings(&key, verb, object)) {
-                self.warn_unconfirmed(kind, verb, object, rule);
-                if rule == UnconfirmedPolicy::Skip {
+            if let Some(policy) = unconfirmed.filter(|_| self.changes_settings(&key, verb, object)) {
+                self.warn_unconfirmed(kind, verb, object, policy);
+                if policy == UnconfirmedPolicy::Skip {
                     continue;
                 }
             }
@@ -242,17 +242,17 @@ impl Store {
     /// Whether an action changes settings. Other actions only record observed state, which is valid even if
     /// it was never committed.
     fn changes_settings(&self, key: &(Kind, String), verb: u64, object: &[u8]) -> bool {
-        let is_same = |known: &Zeroizing<Vec<u8>>| field(known, 3) == field(object, 3);
+        let is_same = |existing: &Zeroizing<Vec<u8>>| field(existing, 3) == field(object, 3);
         key.0 != Kind::Task && (verb == REMOVE || !self.objects.get(key).is_some_and(is_same))
     }
 
-    fn warn_unconfirmed(&mut self, kind: Kind, verb: u64, object: &[u8], rule: UnconfirmedPolicy) {
+    fn warn_unconfirmed(&mut self, kind: Kind, verb: u64, object: &[u8], policy: UnconfirmedPolicy) {
         let change = match verb {
             CREATE => "creation",
             REMOVE => "removal",
             _ => "last update",
         };
-        let outcome = match rule {
+        let outcome = match policy {
             UnconfirmedPolicy::Skip => "The change is left out; --with-unconfirmed takes it",
             UnconfirmedPolicy::Apply => "The change is taken",
             UnconfirmedPolicy::Trust => return,

@@ -93,9 +93,9 @@ struct ObjectReader<'a> {
 impl<'a> ObjectReader<'a> {
     /// Reads an object that is migrated even if some of its settings are lost.
     fn read_lossy<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
-        let (value, remarks) = protobuf::read(self.object, reader);
-        for remark in &remarks {
-            self.note(Loss::Settings, remark, "only this setting is left behind");
+        let (value, issues) = protobuf::read(self.object, reader);
+        for issue in &issues {
+            self.note(Loss::Settings, issue, "only this setting is left behind");
         }
         value
     }
@@ -103,24 +103,22 @@ impl<'a> ObjectReader<'a> {
     /// Reads an object, or returns `None` if it has an unsupported or unreadable setting. Unknown settings
     /// are only noted.
     fn read_strict<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> Option<T> {
-        let (value, remarks) = protobuf::read(self.object, reader);
-        let is_usable = remarks
-            .iter()
-            .all(|remark| matches!(remark, FieldIssue::Unknown(_)));
+        let (value, issues) = protobuf::read(self.object, reader);
+        let is_usable = issues.iter().all(|issue| matches!(issue, FieldIssue::Unknown(_)));
         let skipped = format!("the whole {} is left behind", self.kind.as_str());
         let (loss, outcome) = match (is_usable, self.kind) {
             (true, _) => (Loss::Settings, "only this setting is left behind"),
             (false, Kind::Service) => (Loss::Services, skipped.as_str()),
             (false, _) => (Loss::Objects, skipped.as_str()),
         };
-        for remark in &remarks {
-            self.note(loss, remark, outcome);
+        for issue in &issues {
+            self.note(loss, issue, outcome);
         }
         is_usable.then_some(value)
     }
 
-    fn note(&mut self, loss: Loss, remark: &FieldIssue, outcome: &str) {
-        let reason = match remark {
+    fn note(&mut self, loss: Loss, issue: &FieldIssue, outcome: &str) {
+        let reason = match issue {
             FieldIssue::Unknown(path) => {
                 format!("this version of Skep does not know one of its settings ({path})")
             }

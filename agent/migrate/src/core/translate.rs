@@ -64,19 +64,19 @@ pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
 /// # Errors
 /// Skep rejects the swarm's settings or a node, or `start.allowed` names an unknown service. Other rejected
 /// objects are only noted as lost.
-pub fn translate(old: &OldSwarm, start: &TranslateOptions) -> Result<Translation, TranslateError> {
+pub fn translate(old: &OldSwarm, options: &TranslateOptions) -> Result<Translation, TranslateError> {
     let old = &*before_drain(old);
-    let firewall = firewall::combine(old, &start.firewalls, &start.allowed);
+    let firewall = firewall::combine(old, &options.firewalls, &options.allowed);
     let mut builder = Builder {
         old,
-        options: start,
+        options,
         allowed: &firewall.allowed,
         state: ClusterState::default(),
-        now: start.now,
+        now: options.now,
         notes: old.notes.clone(),
     };
     let is_known = |name: &&String| old.services.iter().any(|service| service.spec.name == **name);
-    let mut named = start
+    let mut named = options
         .allowed
         .iter()
         .filter_map(|allowed| allowed.service.as_ref());
@@ -98,11 +98,11 @@ pub fn translate(old: &OldSwarm, start: &TranslateOptions) -> Result<Translation
         .differences
         .extend(super::network_differences::differences(
             &builder.state,
-            &start.firewalls,
+            &options.firewalls,
         ));
     let backup = Backup {
         created_at: old.last_changed_at,
-        node_id: start.node_id.clone(),
+        node_id: options.node_id.clone(),
         state: builder.state,
     };
     let notes = builder.notes;
@@ -139,7 +139,7 @@ impl Builder<'_> {
     /// Creates the swarm and its nodes. All nodes start as ready and active, so that their task history can be imported.
     fn create_swarm(&mut self) -> Result<(), TranslateError> {
         let old = self.old;
-        let own_id = &self.options.node_id;
+        let local_id = &self.options.node_id;
         let mut cluster = Cluster {
             id: old.cluster.id.clone(),
             spec: old.cluster.spec.clone(),
@@ -153,21 +153,21 @@ impl Builder<'_> {
         };
         self.set_allow_label(None, &mut cluster.spec.labels);
         let new_host = Node {
-            id: own_id.clone(),
+            id: local_id.clone(),
             ..Node::default()
         };
-        let own = old.nodes.iter().find(|node| node.id == *own_id);
+        let local_node = old.nodes.iter().find(|node| node.id == *local_id);
         // A placeholder ingress network. It is removed right away, and the old swarm's ingress network replaces it.
         let id = "ingress".to_string();
         let init = InitCluster {
             cluster,
-            node: ready_node(own.unwrap_or(&new_host), Role::Manager),
+            node: ready_node(local_node.unwrap_or(&new_host), Role::Manager),
             ingress_network_id: id.clone(),
             ingress_subnet: String::new(),
         };
         self.apply_required(&old.cluster.id, Change::InitCluster(init.into()))?;
         self.apply_required(&old.cluster.id, Change::RemoveNetwork(RemoveNetwork { id }))?;
-        for node in old.nodes.iter().filter(|node| node.id != *own_id) {
+        for node in old.nodes.iter().filter(|node| node.id != *local_id) {
             let create = CreateNode {
                 node: ready_node(node, Role::Worker),
             };

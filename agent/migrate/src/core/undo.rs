@@ -33,11 +33,11 @@ use super::translate::{TranslateError, TranslateOptions, translate};
 pub fn compare(skep: &ClusterState, docker: &OldSwarm, scope: &Scope) -> Result<Difference, TranslateError> {
     // Compare only the objects that can be migrated. The others are missing from Skep although nobody removed
     // them.
-    let start = TranslateOptions {
+    let options = TranslateOptions {
         node_id: docker.read_from.clone(),
         ..TranslateOptions::default()
     };
-    let migratable = NormalizedState::from_state(&translate(docker, &start)?.backup.state);
+    let migratable = NormalizedState::from_state(&translate(docker, &options)?.backup.state);
     let mut difference = Difference::default();
     let desired = DesiredState::new(skep, docker, &migratable, scope, &mut difference.notes);
     let mut comparison = Comparison {
@@ -74,7 +74,7 @@ impl Comparison<'_> {
     /// Whether Docker has an object with this title, such as `secret key`. Objects that could not be migrated
     /// count too.
     fn exists(&self, title: &str) -> bool {
-        self.docker.titles.values().any(|known| known == title)
+        self.docker.titles.values().any(|existing| existing == title)
     }
 
     fn is_removed(&self, service: &ServiceSpec) -> bool {
@@ -84,19 +84,19 @@ impl Comparison<'_> {
     }
 
     /// Returns a Docker service that uses the given dependency and that no step changes.
-    fn unchanged_user(&self, part: &Dependency) -> Option<&str> {
+    fn unchanged_user(&self, dependency: &Dependency) -> Option<&str> {
         let is_unchanged = |spec: &&ServiceSpec| {
             !self.is_removed(spec) && !self.desired.objects.services.contains_key(&spec.name)
         };
         let mut unchanged = self.current.services.values().filter(is_unchanged);
-        let user = unchanged.find(|spec| self.current.dependencies(spec).contains(part));
+        let user = unchanged.find(|spec| self.current.dependencies(spec).contains(dependency));
         user.map(|spec| spec.name.as_str())
     }
 
-    fn remove(&mut self, part: Dependency) {
-        if self.unchanged_user(&part).is_none() {
-            self.replaced.insert(part.clone());
-            self.difference.steps.push(match part {
+    fn remove(&mut self, dependency: Dependency) {
+        if self.unchanged_user(&dependency).is_none() {
+            self.replaced.insert(dependency.clone());
+            self.difference.steps.push(match dependency {
                 Dependency::Network(name) => Step::RemoveNetwork(name),
                 Dependency::Payload(kind, name) => Step::RemovePayload(kind, name),
             });
@@ -104,16 +104,16 @@ impl Comparison<'_> {
     }
 
     /// Networks, secrets and configs cannot be changed, so Docker's object of the same name is removed first.
-    fn create(&mut self, part: Dependency, step: Step) {
-        let title = part.title();
-        if let Some(user) = self.unchanged_user(&part) {
+    fn create(&mut self, dependency: Dependency, step: Step) {
+        let title = dependency.title();
+        if let Some(user) = self.unchanged_user(&dependency) {
             let text =
                 format!("{title}: Docker keeps its own version, because the service {user} uses it there");
             self.difference.notes.add_loss(Loss::Objects, text);
             return;
         }
         if self.exists(&title) {
-            self.remove(part);
+            self.remove(dependency);
         }
         self.difference.steps.push(step);
     }
@@ -122,7 +122,10 @@ impl Comparison<'_> {
         let current = &self.current.networks;
         let desired = &self.desired.objects.networks;
         for (name, network) in desired {
-            if !current.get(name).is_some_and(|own| is_same_network(network, own)) {
+            if !current
+                .get(name)
+                .is_some_and(|existing| is_same_network(network, existing))
+            {
                 let step = Step::CreateNetwork(network.spec.clone());
                 self.create(Dependency::Network(name.clone()), step);
             }
@@ -138,10 +141,11 @@ impl Comparison<'_> {
         let current = &self.current.payloads;
         let desired = &self.desired.objects.payloads;
         for (key, spec) in desired {
-            let is_same = |own: &PayloadSpec| own.data == spec.data && own.templating == spec.templating;
+            let is_same =
+                |existing: &PayloadSpec| existing.data == spec.data && existing.templating == spec.templating;
             match current.get(key) {
-                Some(own) if own == spec => {}
-                Some(own) if is_same(own) => {
+                Some(existing) if existing == spec => {}
+                Some(existing) if is_same(existing) => {
                     let step = Step::LabelPayload(key.0, spec.clone());
                     self.difference.steps.push(step);
                 }
@@ -220,18 +224,21 @@ impl Comparison<'_> {
         let Some(cluster) = skep.cluster.as_ref().filter(|_| self.scope.settings) else {
             return;
         };
-        let own = self.docker.cluster.spec.with_defaults();
+        let current = self.docker.cluster.spec.with_defaults();
         let mut spec = cluster.spec.with_defaults();
-        spec.name.clone_from(&own.name);
+        spec.name.clone_from(&current.name);
         spec.labels.retain(|key, _| !skep_only::is_skep_label(key));
-        let skeps = own.labels.iter().filter(|(key, _)| skep_only::is_skep_label(key));
+        let skep_labels = current
+            .labels
+            .iter()
+            .filter(|(key, _)| skep_only::is_skep_label(key));
         spec.labels
-            .extend(skeps.map(|(key, value)| (key.clone(), value.clone())));
-        spec.ca.force_rotate = own.ca.force_rotate;
+            .extend(skep_labels.map(|(key, value)| (key.clone(), value.clone())));
+        spec.ca.force_rotate = current.ca.force_rotate;
         // Never turn autolock on. Docker would generate a new unlock key, which would be lost in a crash at
         // that moment.
-        spec.encryption.auto_lock_managers &= own.encryption.auto_lock_managers;
-        if spec != own {
+        spec.encryption.auto_lock_managers &= current.encryption.auto_lock_managers;
+        if spec != current {
             self.difference.steps.push(Step::UpdateSwarm(spec));
         }
     }
@@ -239,17 +246,17 @@ impl Comparison<'_> {
     fn compare_nodes(&mut self, skep: &ClusterState) {
         for node in self.scope.nodes.iter().filter_map(|id| skep.nodes.get(id)) {
             let name = node_name(node).to_string();
-            let Some(own) = docker_node(self.docker, node) else {
+            let Some(current) = docker_node(self.docker, node) else {
                 let text = format!("node {name}: the Docker swarm does not have it");
                 self.difference.notes.add_loss(Loss::Objects, text);
                 continue;
             };
             let spec = NodeSpec {
-                role: own.spec.role,
+                role: current.spec.role,
                 ..node.spec.clone()
             };
-            if spec != own.spec {
-                let id = own.id.clone();
+            if spec != current.spec {
+                let id = current.id.clone();
                 self.difference.steps.push(Step::UpdateNode { id, name, spec });
             }
         }

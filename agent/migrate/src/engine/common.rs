@@ -222,21 +222,21 @@ impl SwarmReader {
     }
 
     /// Translates the old swarm. The second argument is this host's node in that swarm.
-    pub fn translate(&self, old: &OldSwarm, own: Option<&Node>) -> anyhow::Result<Translation> {
+    pub fn translate(&self, old: &OldSwarm, local_node: Option<&Node>) -> anyhow::Result<Translation> {
         let mut allowed = self.source.allow.clone();
         if self.is_following {
-            let is_there = |name: &String| old.services.iter().any(|service| service.spec.name == *name);
-            allowed.retain(|allowed| allowed.service.as_ref().is_none_or(is_there));
+            let exists = |name: &String| old.services.iter().any(|service| service.spec.name == *name);
+            allowed.retain(|allowed| allowed.service.as_ref().is_none_or(exists));
         }
-        let start = TranslateOptions {
+        let options = TranslateOptions {
             keys: new_keys()?,
-            node_id: own.map_or_else(|| object_id(rand::random()), |node| node.id.clone()),
+            node_id: local_node.map_or_else(|| object_id(rand::random()), |node| node.id.clone()),
             allowed,
             firewalls: self.firewalls.clone(),
             volumes: self.volumes.clone(),
             now: Clock::default().now(),
         };
-        Ok(translate(old, &start)?)
+        Ok(translate(old, &options)?)
     }
 
     pub fn plan(&self, old: &OldSwarm, translated: &Translation) -> String {
@@ -249,11 +249,11 @@ impl SwarmReader {
         old: &OldSwarm,
         translated: &Translation,
         consent: &ConsentOptions,
-        question: &str,
+        prompt: &str,
     ) -> anyhow::Result<()> {
         say!("{}\n", self.plan(old, translated));
         self.check(translated, consent)?;
-        confirm(consent.yes, question)
+        confirm(consent.yes, prompt)
     }
 
     /// Fails if the migration would open ports or lose something, and the options do not allow that.

@@ -27,7 +27,7 @@ const EMPTY_IMAGE: &str = "skep-own:hold";
 const MAX_CONCURRENT: usize = 4;
 
 /// The images that the services name.
-pub fn images_of(state: &ClusterState) -> BTreeSet<String> {
+pub fn service_images(state: &ClusterState) -> BTreeSet<String> {
     let images = state
         .services
         .values()
@@ -49,10 +49,12 @@ pub async fn acquire(images: &BTreeSet<String>) -> anyhow::Result<Inventory> {
         .iter()
         .map(|hold| (hold, false))
         .chain(new.iter().map(|hold| (hold, true)));
-    let placed = stream::iter(all)
+    let acquired = stream::iter(all)
         .map(Ok)
         .try_for_each_concurrent(MAX_CONCURRENT, |(hold, is_new)| acquire_one(hold, is_new));
-    placed.await.context("protect volumes and images from pruning")?;
+    acquired
+        .await
+        .context("protect volumes and images from pruning")?;
     Ok(inventory)
 }
 
@@ -61,7 +63,7 @@ async fn acquire_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
     if is_new {
         create(&name, &idle_container(hold)?).await?;
     }
-    if !hold.runs() {
+    if !hold.needs_running_container() {
         return Ok(());
     }
     match (Engine::new(engine_socket(None)).start(&name).await, hold.image()) {
@@ -93,9 +95,9 @@ pub async fn release() -> anyhow::Result<()> {
     let in_use = volumes
         .chain(others().map(|container| &container["ImageID"]))
         .map(text);
-    let kept = retained(&holds, &in_use.collect());
-    ensure_empty_image(&kept).await?;
-    for hold in &kept {
+    let remaining = retained(&holds, &in_use.collect());
+    ensure_empty_image(&remaining).await?;
+    for hold in &remaining {
         let name = format!("skep-kept-{}", hold.id());
         create(&name, &container_body(hold)).await?;
         say!("No task uses these now. The stopped container {name} keeps them until you remove it:");
@@ -181,7 +183,7 @@ fn container_body(hold: &Hold) -> Value {
 fn idle_container(hold: &Hold) -> anyhow::Result<Value> {
     let mut body = container_body(hold);
     body["Labels"] = json!({LABEL: serde_json::to_string(hold)?});
-    if !hold.runs() {
+    if !hold.needs_running_container() {
         return Ok(body);
     }
     let maps = std::fs::read_to_string("/proc/self/maps").context("read /proc/self/maps")?;

@@ -95,7 +95,7 @@ pub async fn run(
     keep_address(only_node(&old)?, &mut addresses)?;
     takeover::check().await?;
     say!("{}\n", reader.plan(&old, &translated));
-    let mut question = "The services start in Skep. Go on?".to_string();
+    let mut prompt = "The services start in Skep. Go on?".to_string();
     let mut estimate = None;
     if is_in_docker {
         // An earlier attempt may have stopped Docker.
@@ -103,12 +103,12 @@ pub async fn run(
         inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
         let pause = estimate.insert(downtime::estimate_in_place(&translated.backup.state).await?);
         say!("{}\n", pause.summary());
-        question = format!(
+        prompt = format!(
             "Docker restarts. All containers of this host stop, and start again after {pause}. Go on?"
         );
     }
     reader.check(&translated, &consent)?;
-    confirm(consent.yes, &question)?;
+    confirm(consent.yes, &prompt)?;
     if is_in_docker {
         swarm_dir_backup::save(&swarm_dir, &swarm_dir_backup::backup_path(&swarm_dir)).await?;
         baseline.hold_and_record(&translated.backup).await?;
@@ -120,7 +120,7 @@ pub async fn run(
     baseline.retain(&translated.backup.state)?;
     let started = async {
         takeover::take().await?;
-        start_plain_containers().await?;
+        start_standalone_containers().await?;
         agent_info().await?;
         start_in_skep(&translated.backup, addresses).await
     };
@@ -159,7 +159,7 @@ async fn leave_docker(
         Err(error) => error,
     };
     let resumed = async {
-        start_plain_containers().await?;
+        start_standalone_containers().await?;
         resume_docker_swarm(reader, swarm_dir).await
     };
     resumed.await.with_context(|| format!("{error:#}"))?;
@@ -247,7 +247,7 @@ pub async fn agent_info() -> anyhow::Result<Value> {
 
 /// Returns the path and the contents of the file that lists the standalone containers that ran before Docker
 /// was stopped.
-async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
+async fn standalone_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
     let path = docker_swarm_dir().await.with_file_name("swarm.plain-containers");
     let names =
         default_if_not_found(disk::read(&path)).with_context(|| format!("read {}", path.display()))?;
@@ -258,16 +258,16 @@ async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
     Ok((path, names))
 }
 
-/// Stops Docker. First records the running standalone containers on disk, so that [`start_plain_containers`]
+/// Stops Docker. First records the running standalone containers on disk, so that [`start_standalone_containers`]
 /// finds them even after a crash.
 pub async fn stop_docker() -> anyhow::Result<()> {
     // An earlier attempt may have stopped Docker.
     start_docker().await?;
     remember_data_root().await?;
-    let (path, mut names) = plain_containers().await?;
+    let (path, mut names) = standalone_containers().await?;
     names.extend(
         Engine::new(engine_socket(None))
-            .running_plain_containers()
+            .running_standalone_containers()
             .await?,
     );
     disk::replace(&path, names.join("\n").as_bytes()).with_context(|| format!("write {}", path.display()))?;
@@ -290,9 +290,9 @@ pub async fn start_docker() -> anyhow::Result<()> {
 
 /// Starts Docker, and the containers that [`stop_docker`] has recorded. Docker itself starts only containers
 /// with a restart policy. A container that fails to start is reported, and the migration continues.
-pub async fn start_plain_containers() -> anyhow::Result<()> {
+pub async fn start_standalone_containers() -> anyhow::Result<()> {
     start_docker().await?;
-    let (engine, (path, names)) = (Engine::new(engine_socket(None)), plain_containers().await?);
+    let (engine, (path, names)) = (Engine::new(engine_socket(None)), standalone_containers().await?);
     for name in &names {
         if let Err(error) = engine.start(name).await {
             say!("the container {name} ran before, and does not start again: {error}");

@@ -83,29 +83,29 @@ async fn open(
 ) -> anyhow::Result<Migrator> {
     if let Some(mut record) = MigrationRecord::load(&swarm_dir)? {
         record.ssh = ssh_options.ssh.unwrap_or(record.ssh);
-        record.choices = reader.follow(record.choices);
+        record.inputs = reader.follow(record.inputs);
         return Migrator::connect(swarm_dir, record, reader).await;
     }
     let old = reader.read(&swarm_dir)?;
     // Translate once to detect invalid options, which later reads ignore.
     reader.translate(&old, None)?;
     let record = MigrationRecord {
-        hosts: hosts_of(&old).await?,
-        own: old.read_from.clone(),
+        hosts: list_hosts(&old).await?,
+        local_id: old.read_from.clone(),
         ssh: ssh_options
             .ssh
             .unwrap_or_else(|| connection::DEFAULT_SSH_COMMAND.to_string()),
-        choices: Default::default(),
+        inputs: Default::default(),
         before: Counts::from_swarm(&old),
         baseline: Default::default(),
-        places: Default::default(),
+        service_nodes: Default::default(),
         moved: Ids::new(),
         phase: Phase::BetweenSteps,
     };
-    record.own_host()?;
+    record.local_host()?;
     say!("checking {} hosts", record.hosts.len());
     let mut migrator = Migrator::connect(swarm_dir, record, reader).await?;
-    let facts = migrator.facts().await?;
+    let facts = migrator.fetch_statuses().await?;
     if let Some(host) = migrator
         .record
         .hosts
@@ -120,14 +120,14 @@ async fn open(
     let check = |host: &Host| HostRequest::Check {
         address: host.address,
     };
-    migrator.record.choices.firewalls = migrator.call_all(&migrator.record.hosts, check).await?;
+    migrator.record.inputs.firewalls = migrator.call_all(&migrator.record.hosts, check).await?;
     let inventories = migrator.inventories(|_| HostRequest::Inventory).await?;
     migrator.set_volumes(inventories);
     Ok(migrator)
 }
 
 /// Lists the swarm's hosts. The addresses come from Docker's API, because the files often have 0.0.0.0 or 127.0.0.1 as a manager's address.
-async fn hosts_of(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
+async fn list_hosts(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
     let listed = EngineApi(&engine_socket(None)).get("/nodes").await;
     let listed = listed.context(
         "the Docker swarm does not answer. A swarm that no longer works needs `skep migrate rescue`",
@@ -184,8 +184,8 @@ pub async fn plan(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptio
         Err(error) => {
             let mut reader = reader;
             let old = reader.read_quietly(&swarm_dir)?;
-            let own = old.nodes.iter().find(|node| node.id == old.read_from);
-            say!("{}\n", reader.plan(&old, &reader.translate(&old, own)?));
+            let local_node = old.nodes.iter().find(|node| node.id == old.read_from);
+            say!("{}\n", reader.plan(&old, &reader.translate(&old, local_node)?));
             Err(error.context("nothing was changed, and the move could not begin"))
         }
     }
@@ -292,7 +292,7 @@ pub async fn run(
     run_steps(&mut migrator, &consent, until.as_deref())
         .await
         .context(RESUME_HINT)?;
-    match migrator.record.moved.contains(&migrator.record.own) {
+    match migrator.record.moved.contains(&migrator.record.local_id) {
         true => finish(&mut migrator).await,
         false => {
             let observed = migrator.refresh().await?;
@@ -312,15 +312,15 @@ fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &Ids) -> anyhow::
         let has_no_data = old
             .services
             .iter()
-            .any(|own| own.id == *id && may_overlap(&own.spec));
+            .any(|service| service.id == *id && may_overlap(&service.spec));
         has_no_data || observed.docker.backup.state.services.contains_key(id)
     };
-    let runs_there =
+    let runs_on_hosts =
         |task: &&OldTask| task.desired_state == TaskState::Running && hosts.contains(&task.node_id);
     let mut tasks = old
         .tasks
         .iter()
-        .filter(runs_there)
+        .filter(runs_on_hosts)
         .filter(|task| !is_safe(&task.service_id));
     match tasks.find_map(|task| old.titles.get(&task.service_id)) {
         Some(title) => bail!(
@@ -342,7 +342,7 @@ async fn run_steps(
             migrator.switch(hosts, services).await?;
             has_stepped = true;
         }
-        if migrator.record.moved.contains(&migrator.record.own) {
+        if migrator.record.moved.contains(&migrator.record.local_id) {
             return Ok(());
         }
         let observed = match has_stepped {
@@ -364,7 +364,7 @@ async fn run_steps(
                 .map(|()| observed)
         });
         let observed = observed.await?;
-        let sides = observed.sides(&migrator.record);
+        let sides = observed.migration_state(&migrator.record);
         let step = sides.steps(until).into_iter().next().context("no step is left")?;
         say!("\n{}", format::step(&sides, &step, None));
         let ids = |groups: Vec<Group>| {
@@ -404,11 +404,11 @@ fn ensure_no_duplicates(observed: &ObservedState) -> anyhow::Result<()> {
 }
 
 fn ensure_same_nodes(record: &MigrationRecord, old: &OldSwarm) -> anyhow::Result<()> {
-    let (then, now): (Ids, Ids) = (
+    let (recorded, current): (Ids, Ids) = (
         record.hosts.iter().map(|host| host.id.clone()).collect(),
         old.nodes.iter().map(|node| node.id.clone()).collect(),
     );
-    match then.symmetric_difference(&now).next() {
+    match recorded.symmetric_difference(&current).next() {
         Some(id) => bail!(
             "the node {id} has joined or left Docker Swarm since the move began: its nodes must stay the same"
         ),

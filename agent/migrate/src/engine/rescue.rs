@@ -65,28 +65,28 @@ pub async fn run(
     consent: ConsentOptions,
     addresses: AddressArgs,
 ) -> anyhow::Result<()> {
-    let own_swarm_dir = docker_swarm_dir().await;
+    let local_swarm_dir = docker_swarm_dir().await;
     ensure!(
-        !is_in_docker_swarm(&own_swarm_dir),
+        !is_in_docker_swarm(&local_swarm_dir),
         "this host is still in a Docker swarm. Copy that folder to a safe place, run `skep migrate leave` and \
          `skep docker-socket take`, and then give the copy to `skep migrate rescue`"
     );
     let mut reader = SwarmReader::new(source).await?;
     let old = reader.read(&swarm_dir)?;
-    let own = node_named(&old, &node.clone().map_or_else(hostname, Ok)?);
+    let local_node = node_named(&old, &node.clone().map_or_else(hostname, Ok)?);
     if let Some(name) = node {
         ensure!(
-            own.is_some(),
+            local_node.is_some(),
             "the old swarm has no node {name}: `skep migrate plan DIR` lists them"
         );
     }
-    let translated = reader.translate(&old, own)?;
-    let question =
+    let translated = reader.translate(&old, local_node)?;
+    let prompt =
         "The services start on this host. If the old swarm still runs somewhere, they then run twice. Go on?";
-    reader.confirm_plan(&old, &translated, &consent, question)?;
-    holds::acquire(&holds::images_of(&translated.backup.state)).await?;
+    reader.confirm_plan(&old, &translated, &consent, prompt)?;
+    holds::acquire(&holds::service_images(&translated.backup.state)).await?;
     start_in_skep(&translated.backup, addresses.into()).await?;
-    abandon_migration(&own_swarm_dir).await?;
+    abandon_migration(&local_swarm_dir).await?;
     say!("This host is the only manager now.\n");
     progress::show_after(&progress::Counts::from_swarm(&old)).await?;
     say!(

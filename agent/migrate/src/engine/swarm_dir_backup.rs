@@ -18,16 +18,16 @@ pub async fn save(swarm_dir: &Path, to: &Path) -> anyhow::Result<()> {
     if !swarm_dir.join("raft/wal-v3-encrypted").exists() {
         return Ok(());
     }
-    let draft = disk::temp_path(to);
-    remove(&draft)?;
+    let temp = disk::temp_path(to);
+    remove(&temp)?;
     run(Command::new("cp")
         .args(["--archive", "--sparse=always"])
         .arg(swarm_dir)
-        .arg(&draft))
+        .arg(&temp))
     .await?;
-    run(Command::new("sync").arg("--file-system").arg(&draft)).await?;
+    run(Command::new("sync").arg("--file-system").arg(&temp)).await?;
     remove(to)?;
-    disk::rename(&draft, to).with_context(|| format!("rename {}", draft.display()))?;
+    disk::rename(&temp, to).with_context(|| format!("rename {}", temp.display()))?;
     say!("saved the Docker swarm's files in {}", to.display());
     Ok(())
 }

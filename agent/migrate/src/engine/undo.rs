@@ -19,7 +19,7 @@ use skep_orchestrator::backup::Backup;
 use super::common::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm};
 use super::in_place::{
     UNDO_INCOMPLETE, agent_info, is_member, rename, resume_docker_swarm, saved_swarm_dir, start_docker,
-    start_plain_containers, stop_docker,
+    start_standalone_containers, stop_docker,
 };
 use super::sealed_state::SealedState;
 use super::verify::BaselineFile;
@@ -65,7 +65,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let baseline = BaselineFile::beside(&swarm_dir);
     start_docker().await?;
     if !is_migrated && !sealed_state.exists() {
-        start_plain_containers().await?;
+        start_standalone_containers().await?;
         say!("This host is in its Docker swarm already.");
         sealed_state.delete()?;
         if baseline.exists() {
@@ -141,7 +141,7 @@ async fn roll_back(
         Some(changes) => changes.write(reader, swarm_dir).await,
         None => Ok(()),
     };
-    start_plain_containers().await.and(written)
+    start_standalone_containers().await.and(written)
 }
 
 /// Returns false if the host is not in a Skep swarm. Fails if that swarm is locked or has other nodes.
@@ -166,11 +166,11 @@ fn confirm_undo(changes: Option<&Changes>, options: &Options, is_migrated: bool)
         }
         None => say!("What Docker has not taken yet is given up."),
     }
-    let question = match is_migrated {
+    let prompt = match is_migrated {
         true => "Docker restarts. All containers of this host stop, and start again. Go on?",
         false => "Go on?",
     };
-    confirm(options.consent.yes, question)
+    confirm(options.consent.yes, prompt)
 }
 
 impl Changes {
@@ -196,14 +196,14 @@ impl Changes {
         drain::unlock(&self.docker).await?;
         let compare = || difference(&self.skep, &reader.read(swarm_dir)?, true);
         write_back::write_with_retry(&socket, compare).await?;
-        let left = difference(&self.skep, &reader.read(swarm_dir)?, false)?.steps;
-        if left.is_empty() {
+        let remaining = difference(&self.skep, &reader.read(swarm_dir)?, false)?.steps;
+        if remaining.is_empty() {
             say!("compared again: Docker has taken all changes");
         } else {
-            let left: Vec<String> = left.iter().map(Step::to_string).collect();
+            let remaining: Vec<String> = remaining.iter().map(Step::to_string).collect();
             say!(
                 "These steps did not give exactly what Skep had. Look at the result: {}",
-                left.join(", ")
+                remaining.join(", ")
             );
         }
         Ok(())
@@ -235,7 +235,7 @@ pub async fn restore_swarm_dir(swarm_dir: &Path, is_in_skep: bool) -> anyhow::Re
     let renamed = rename(&saved_swarm_dir(swarm_dir), swarm_dir);
     start_docker().await?;
     if renamed.is_err() {
-        start_plain_containers().await?;
+        start_standalone_containers().await?;
     }
     renamed
 }

@@ -53,7 +53,7 @@ impl BaselineFile {
     /// Protects this host's volumes and images, and records which tasks of `swarm` run. Call this before any
     /// task stops.
     pub async fn hold_and_record(&self, swarm: &Backup) -> anyhow::Result<()> {
-        let inventory = holds::acquire(&holds::images_of(&swarm.state)).await?;
+        let inventory = holds::acquire(&holds::service_images(&swarm.state)).await?;
         let mut baseline = self.load()?;
         baseline.update(&swarm.state, &[(swarm.node_id.clone(), inventory)].into());
         self.store(baseline, &swarm.state)

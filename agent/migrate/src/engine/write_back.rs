@@ -107,14 +107,20 @@ async fn reset_rollback_specs(api: EngineApi<'_>, difference: &Difference) -> an
                 && matches!(task["Status"]["State"].as_str(), Some("new" | "pending"))
         };
         if !tasks(api, &spec.name).await?.iter().any(is_pending) {
-            update(api, &path_of(api, "/services", &spec.name).await?, None, |_| {}).await?;
+            update(
+                api,
+                &object_path(api, "/services", &spec.name).await?,
+                None,
+                |_| {},
+            )
+            .await?;
         }
     }
     Ok(())
 }
 
 async fn tasks(api: EngineApi<'_>, service: &str) -> anyhow::Result<Vec<Value>> {
-    let id = id_of(api, "/services", service).await?;
+    let id = find_id(api, "/services", service).await?;
     let id = id.with_context(|| format!("{service} was removed meanwhile"))?;
     api.filtered("/tasks", "service", &id).await
 }
@@ -136,7 +142,7 @@ async fn apply_step(api: EngineApi<'_>, step: &Step) -> anyhow::Result<()> {
             api.post(&path, &json!(spec), None).await
         }
         Step::LabelPayload(kind, spec) => {
-            let path = path_of(api, collection_path(*kind), &spec.name).await?;
+            let path = object_path(api, collection_path(*kind), &spec.name).await?;
             update(api, &path, None, |current| current["Labels"] = json!(spec.labels)).await
         }
         Step::UpdateSwarm(spec) => update(api, "/swarm", None, |current| set_settings(current, spec)).await,
@@ -187,7 +193,7 @@ pub async fn update(
 
 /// `force` is added to Docker's counter of forced updates.
 async fn update_service(api: EngineApi<'_>, spec: &ServiceSpec, force: u64) -> anyhow::Result<()> {
-    let path = path_of(api, "/services", &spec.name).await?;
+    let path = object_path(api, "/services", &spec.name).await?;
     let new = with_ids(api, spec).await?;
     let change = |current: &mut Value| {
         let count = current["TaskTemplate"]["ForceUpdate"]
@@ -218,7 +224,7 @@ async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Valu
     for (kind, references) in all {
         for reference in references {
             // Docker refuses the service if the id is empty.
-            reference.id = id_of(api, collection_path(kind), &reference.name)
+            reference.id = find_id(api, collection_path(kind), &reference.name)
                 .await?
                 .unwrap_or_default();
         }
@@ -262,14 +268,14 @@ fn collection_path(kind: PayloadKind) -> &'static str {
 }
 
 async fn remove(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<()> {
-    match id_of(api, kind, name).await? {
+    match find_id(api, kind, name).await? {
         Some(id) => api.delete(&format!("{kind}/{id}")).await,
         None => Ok(()),
     }
 }
 
-async fn path_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<String> {
-    let id = id_of(api, kind, name).await?;
+async fn object_path(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<String> {
+    let id = find_id(api, kind, name).await?;
     Ok(format!(
         "{kind}/{}",
         id.with_context(|| format!("{name} was removed meanwhile"))?
@@ -277,7 +283,7 @@ async fn path_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<S
 }
 
 /// Looks up an object's id by its exact name. In a URL path, Docker would treat a name such as `db` as a prefix of another object's id.
-async fn id_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
+async fn find_id(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
     let id = |object: &Value| match kind {
         "/networks" => (object["Name"] == name && object["Scope"] == "swarm").then(|| text(&object["Id"])),
         _ => (object["Spec"]["Name"] == name).then(|| text(&object["ID"])),

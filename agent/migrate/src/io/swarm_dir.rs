@@ -56,7 +56,7 @@ fn read_files(dir: &Path, extension: &str) -> Result<Vec<File>, SwarmDirError> {
     for entry in entries {
         let entry = entry.map_err(read_error)?;
         let path = entry.path();
-        if path.extension().is_some_and(|own| own == extension) {
+        if path.extension().is_some_and(|actual| actual == extension) {
             files.push(File {
                 name: entry.file_name().to_string_lossy().into_owned(),
                 bytes: fs::read(&path).map_err(|error| SwarmDirError::Read(path, error))?,

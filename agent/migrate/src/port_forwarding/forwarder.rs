@@ -15,7 +15,7 @@ use skep_network::io::{iptables, nft, policy_routes};
 use super::health_check;
 
 /// The max number of health check rounds for a new table before a port is left without targets. Other hosts may receive the table slightly later.
-const INITIAL_TEST_ROUNDS: u32 = 3;
+const INITIAL_CHECK_ROUNDS: u32 = 3;
 
 #[derive(Debug)]
 pub struct PortForwarder {
@@ -61,7 +61,7 @@ impl PortForwarder {
     /// Tests the targets, and sends new connections to the best ones.
     pub async fn refresh_targets(&mut self) -> anyhow::Result<()> {
         let rounds = if self.logged.is_none() {
-            INITIAL_TEST_ROUNDS
+            INITIAL_CHECK_ROUNDS
         } else {
             1
         };

@@ -8,7 +8,7 @@ use socket2::SockRef;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-const DEADLINE: Duration = Duration::from_millis(400);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Attempts one connection. The firewall uses `mark` to choose the source address.
 ///
@@ -25,7 +25,7 @@ pub async fn run(test: ConnectTest, mark: u32) -> io::Result<ConnectResult> {
     options.set_tcp_quickack(false)?;
     options.set_linger(Some(Duration::ZERO))?;
     Ok(
-        match timeout(DEADLINE, socket.connect((test.host, test.port).into())).await {
+        match timeout(CONNECT_TIMEOUT, socket.connect((test.host, test.port).into())).await {
             Ok(Ok(_)) => ConnectResult::Accepted,
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ConnectResult::Refused,
             Ok(Err(_)) | Err(_) => ConnectResult::TimedOut,

@@ -43,7 +43,7 @@ pub async fn conflict_warning(state_dir: &Path, engine: &Engine) -> anyhow::Resu
     }
     let in_docker = engine.swarm_services().await?;
     let has_other_id =
-        |(name, id): &(String, String)| host.table.in_skep.get(name).is_some_and(|own| own != id);
+        |(name, id): &(String, String)| host.table.in_skep.get(name).is_some_and(|skep_id| skep_id != id);
     let names: Vec<String> = in_docker
         .into_iter()
         .filter(has_other_id)

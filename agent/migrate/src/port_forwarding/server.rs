@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::forwarder::{self, PortForwarder};
 
 /// The interval between two rounds of health checks.
-const TEST_INTERVAL: Duration = Duration::from_millis(400);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(400);
 /// How often rules that another program has removed are restored.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a client may take to send its request.
@@ -55,12 +55,12 @@ pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
         }
         server.last_error = failure;
         tokio::select! {
-            () = sleep(TEST_INTERVAL), if server.forwarder.is_some() => {}
+            () = sleep(HEALTH_CHECK_INTERVAL), if server.forwarder.is_some() => {}
             accepted = listener.accept() => {
                 let handled = async { server.handle_connection(accepted?.0).await };
                 if let Err(error) = handled.await {
                     tracing::warn!(error = format!("{error:#}"), "take a table of passed ports");
-                    sleep(TEST_INTERVAL).await;
+                    sleep(HEALTH_CHECK_INTERVAL).await;
                 }
             }
         }
@@ -113,7 +113,7 @@ impl Server {
         host.table.check(host.own).map_err(|reason| anyhow!(reason))?;
         PortForwardingFile::new(&self.state_dir).save(&host)?;
         match &mut self.forwarder {
-            Some(kernel) if kernel.has_same_hosts(&host) => kernel.set_table(host),
+            Some(current) if current.has_same_hosts(&host) => current.set_table(host),
             other => {
                 *other = Some(PortForwarder::new(host));
                 forwarder::remove_rules().await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 use skep_orchestrator::imported_services::STARTUP_PERIOD;
-use skep_orchestrator::state::{ClusterState, is_wanted};
+use skep_orchestrator::state::{ClusterState, should_run};
 
 use super::planners::{apply, apply_at, join, open_session, settle, settle_at};
 use super::*;
@@ -57,7 +57,12 @@ fn migrated(old: &OldSwarm) -> ClusterState {
 
 /// The wanted task runs, and fails at once. Returns the tasks after the restart delay.
 fn fail(state: &mut ClusterState, now: Timestamp) -> Vec<String> {
-    let task = state.tasks.values().find(|task| is_wanted(task)).unwrap().clone();
+    let task = state
+        .tasks
+        .values()
+        .find(|task| should_run(task))
+        .unwrap()
+        .clone();
     for reported in [TaskState::Running, TaskState::Failed] {
         let status = TaskStatus {
             state: reported.into(),

@@ -47,9 +47,9 @@ pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookRespons
     if let Some(token) = &webhook.token {
         request = request.bearer_auth(token);
     }
-    let answer = http_client::send(request.body(serde_json::to_vec(message)?), REQUEST_TIMEOUT).await?;
-    let status = answer.status();
-    let body = Limited::new(reqwest::Body::from(answer), MAX_RESPONSE_BYTES).collect();
+    let response = http_client::send(request.body(serde_json::to_vec(message)?), REQUEST_TIMEOUT).await?;
+    let status = response.status();
+    let body = Limited::new(reqwest::Body::from(response), MAX_RESPONSE_BYTES).collect();
     // The status decides success, so a failure to read the body is ignored.
     let body = timeout(REQUEST_TIMEOUT, body).await.ok().and_then(Result::ok);
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
@@ -87,20 +87,20 @@ fn redact<'a>(text: &str, secrets: impl Iterator<Item = &'a str>) -> String {
     for secret in secrets.filter(|secret| !secret.is_empty()) {
         let secret: Vec<char> = secret.chars().collect();
         let length = secret.len().min(REDACT_WINDOW);
-        let pieces: BTreeSet<&[char]> = secret.windows(length).collect();
+        let fragments: BTreeSet<&[char]> = secret.windows(length).collect();
         for (at, window) in text.windows(length).enumerate() {
-            if pieces.contains(window) {
+            if fragments.contains(window) {
                 is_secret[at..at + length].fill(true);
             }
         }
     }
     let marked: Vec<(char, bool)> = text.into_iter().zip(is_secret).collect();
-    let runs = marked.chunk_by(|one, next| one.1 && next.1);
-    let shown = runs.map(|stretch| match stretch[0] {
+    let runs = marked.chunk_by(|previous, next| previous.1 && next.1);
+    let redacted = runs.map(|stretch| match stretch[0] {
         (character, false) => character.to_string(),
         (_, true) => "...".to_string(),
     });
-    shown.collect()
+    redacted.collect()
 }
 
 #[cfg(test)]

@@ -49,19 +49,19 @@ pub struct Counters {
     leader_seen_at: Option<Instant>,
 }
 
-pub async fn node(source: &Collector) -> node::Facts {
+pub async fn node(source: &Collector) -> node::NodeMetrics {
     let context = &source.context;
     let measure = measure(&source.host_context, Some(context)).await;
     let (process, interfaces) = blocking(|| (io::process(), interfaces())).await;
-    let mut facts = node::Facts {
-        measure,
+    let mut facts = node::NodeMetrics {
+        usage: measure,
         process,
         overlay: [VXLAN_NAME, TUNNEL_NAME].map(|name| interfaces.get(name).copied()),
-        certificate: context.identity.borrow().names().map(|names| Validity {
+        certificate: context.identity.borrow().claims().map(|names| Validity {
             begin: names.issued,
             end: names.not_after,
         }),
-        ..node::Facts::default()
+        ..node::NodeMetrics::default()
     };
     let network = context.network();
     if let Some(network) = network {
@@ -76,14 +76,16 @@ pub async fn node(source: &Collector) -> node::Facts {
         facts.dns_queries = Outcome::ALL
             .map(|outcome| (outcome.name(), counts.get(outcome)))
             .to_vec();
-        let items = context.desired.borrow().items.clone();
-        let own = items.swarm.as_ref().map(|swarm| swarm.self_index);
-        let held = network.floating_ip_owners().borrow().clone();
-        let addresses = items.floating_ips.values().filter_map(|item| {
-            let held = held.get(&item.index).filter(|held| held.holder == own)?;
-            Some((item.address.ip().to_string(), held.since_unix_ms))
+        let assignments = context.desired.borrow().assignments.clone();
+        let self_index = assignments.swarm.as_ref().map(|swarm| swarm.self_index);
+        let owners = network.floating_ip_owners().borrow().clone();
+        let addresses = assignments.floating_ips.values().filter_map(|floating_ip| {
+            let owners = owners
+                .get(&floating_ip.index)
+                .filter(|owners| owners.holder == self_index)?;
+            Some((floating_ip.address.ip().to_string(), owners.since_unix_ms))
         });
-        facts.held = addresses.collect();
+        facts.active_floating_ips = addresses.collect();
     }
     facts
 }
@@ -101,14 +103,14 @@ pub fn swarm(
     manager: &Manager,
     state: &ClusterState,
     counters: &mut Counters,
-) -> swarm::Facts {
+) -> swarm::ManagerMetrics {
     let now = source.host_context.clock.now_s();
     let health_facts = health::gather_facts(manager, state, &mut counters.cache, now);
     let has_leader = manager.leader().borrow().is_some();
     if has_leader {
         counters.leader_seen_at = Some(Instant::now());
     }
-    swarm::Facts {
+    swarm::ManagerMetrics {
         issues: health::all(state, &health_facts),
         health_facts,
         is_leader: is_leader(source, manager),
@@ -135,9 +137,9 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
     })
     .await;
     host.interfaces = std::mem::take(&mut measure.host.cards);
-    let items = context.desired.borrow().items.clone();
+    let assignments = context.desired.borrow().assignments.clone();
     let statuses = Arc::clone(&context.statuses.borrow());
-    let containers = items.tasks.values().filter_map(|task| {
+    let containers = assignments.tasks.values().filter_map(|task| {
         let status = statuses.get(&task.id)?;
         Some(Container {
             id: format!("/docker/{}", status.container.as_ref()?.container_id),
@@ -145,7 +147,7 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
             image: task.spec.container.image.clone(),
             labels: labels(task, &context.node_id),
             started_at: status.timestamp / 1_000_000_000,
-            measure: measure.tasks.remove(&task.id)?,
+            usage: measure.tasks.remove(&task.id)?,
             memory: memory.get(&task.id).copied().unwrap_or_default(),
         })
     });
@@ -155,13 +157,13 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
 /// Rebuilds the labels of the task's container.
 fn labels(task: &TaskAssignment, node_id: &str) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = task.spec.container.labels.clone().into_iter().collect();
-    let own = [
+    let system = [
         (label::TASK_ID, task.id.clone()),
         (label::TASK_NAME, task.name(node_id)),
         (label::NODE_ID, node_id.to_string()),
         (label::SERVICE_ID, task.service_id.clone()),
         (label::SERVICE_NAME, task.service.name.clone()),
     ];
-    labels.extend(own.map(|(name, value)| (name.to_string(), value)));
+    labels.extend(system.map(|(name, value)| (name.to_string(), value)));
     labels
 }

@@ -20,7 +20,7 @@ impl Collector {
         client: IpAddr,
         settings: &MetricsAssignment,
     ) -> Result<Content, String> {
-        let page =
+        let text =
             match path.trim_end_matches('/') {
                 "/metrics" => self.node().await,
                 "/metrics/swarm" => self.swarm().await?,
@@ -32,26 +32,26 @@ impl Collector {
                         .into(),
                 ),
             };
-        Ok((CONTENT_TYPE, page.finish()))
+        Ok((CONTENT_TYPE, text.finish()))
     }
 
     fn targets(&self, settings: &MetricsAssignment, client: IpAddr, path: &str) -> Result<Content, String> {
-        let items = self.context.desired.borrow().items.clone();
+        let assignments = self.context.desired.borrow().assignments.clone();
         let listen = settings.listen.parse::<SocketAddr>();
         let listen =
             listen.map_err(|error| format!("cannot list targets for '{}': {error}\n", settings.listen))?;
         let client = self.driver.resolve_alias(client);
-        let found = targets(&items, &self.context.node_id, listen, client, path);
+        let found = targets(&assignments, &self.context.node_id, listen, client, path);
         Ok(("application/json", found.to_string()))
     }
 
     async fn node(&self) -> TextEncoder {
         let facts = collect::node(self).await;
-        let items = self.context.desired.borrow().items.clone();
+        let assignments = self.context.desired.borrow().assignments.clone();
         let mut text = TextEncoder::default();
         let usage = &mut self.counters.lock().await.usage;
-        usage.update(&facts.measure.tasks, |id| {
-            items.tasks.get(id).map(|task| task.service.name.as_str())
+        usage.update(&facts.usage.tasks, |id| {
+            assignments.tasks.get(id).map(|task| task.service.name.as_str())
         });
         core::node::write(&mut text, &facts, usage);
         if let Some(network) = &*self.context.network.borrow() {
@@ -77,8 +77,8 @@ impl Collector {
         let (containers, host) = collect::containers(self).await;
         cadvisor::containers(&mut text, &containers, &host);
         let desired = self.context.desired.borrow().clone();
-        let own = desired.items.peers.get(&self.context.node_id);
-        let hostname = own.map_or("", |own| own.hostname.as_str());
+        let local_peer = desired.assignments.peers.get(&self.context.node_id);
+        let hostname = local_peer.map_or("", |local_peer| local_peer.hostname.as_str());
         cadvisor::node(&mut text, &self.context.node_id, hostname);
         core::node_exporter::write(&mut text, &host);
         if let Some(manager) = self.context.manager()

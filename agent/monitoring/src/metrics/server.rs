@@ -55,7 +55,7 @@ pub async fn serve(
 ) -> Infallible {
     let is_allowed = |client| {
         let client = source.driver.resolve_alias(client);
-        may_read(client, settings, &source.context.desired.borrow().items)
+        may_read(client, settings, &source.context.desired.borrow().assignments)
     };
     let source = Arc::clone(source);
     let settings = Arc::new(settings.clone());

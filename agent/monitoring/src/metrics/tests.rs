@@ -102,15 +102,15 @@ fn a_node_says_this() {
         sent: 2000,
         sent_packets: 20,
     };
-    let facts = node::Facts {
-        measure: measure(),
+    let facts = node::NodeMetrics {
+        usage: measure(),
         flows: Some(FlowUsage {
             established: table,
             half_open: table,
         }),
         dns_queries: Outcome::ALL.map(|outcome| (outcome.name(), 1)).to_vec(),
         overlay: [Some(passed), None],
-        held: vec![("192.0.2.100".to_string(), 1_700_000_000_500)],
+        active_floating_ips: vec![("192.0.2.100".to_string(), 1_700_000_000_500)],
         certificate: Some(Validity {
             begin: 1_790_000_000,
             end: 1_800_000_000,
@@ -220,7 +220,7 @@ fn a_manager_says_this_of_the_swarm() {
         certificates: [("shop.example.com".to_string(), certificate)].into(),
         ..health::Observations::default()
     };
-    let facts = swarm::Facts {
+    let facts = swarm::ManagerMetrics {
         issues: health::find(&state, &known),
         health_facts: known,
         is_leader: true,
@@ -237,7 +237,7 @@ fn a_manager_says_this_of_the_swarm() {
     swarm::write(&mut text, &state, &facts, &failures);
     check("swarm.txt", text);
     let mut text = TextEncoder::default();
-    let stale = swarm::Facts {
+    let stale = swarm::ManagerMetrics {
         is_current: false,
         ..facts
     };
@@ -263,7 +263,7 @@ fn boards_for_cadvisor_get_this() {
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .into(),
         started_at: 1_700_000_000,
-        measure: task(5),
+        usage: task(5),
         memory: MemoryUse {
             total: 3 << 20,
             anon: 1 << 20,

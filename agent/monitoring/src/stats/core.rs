@@ -13,16 +13,16 @@ pub fn parse_value(text: &str, name: &str) -> Option<u64> {
 pub fn parse_io_bytes(text: &str) -> (u64, u64) {
     let mut sums = (0, 0);
     for line in text.lines() {
-        let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        for word in &words {
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        for field in &fields {
             let number = |text: &str| text.parse::<u64>().unwrap_or(0);
-            match word.split_once('=') {
+            match field.split_once('=') {
                 Some(("rbytes", bytes)) => sums.0 += number(bytes),
                 Some(("wbytes", bytes)) => sums.1 += number(bytes),
                 _ => {}
             }
         }
-        if let [_, kind, bytes] = words.as_slice() {
+        if let [_, kind, bytes] = fields.as_slice() {
             match *kind {
                 "Read" => sums.0 += bytes.parse::<u64>().unwrap_or(0),
                 "Write" => sums.1 += bytes.parse::<u64>().unwrap_or(0),
@@ -73,11 +73,11 @@ pub fn parse_diskstats(text: &str) -> BTreeMap<String, DiskStats> {
     /// Always 512 bytes, whatever the disk's real sector size (Documentation/admin-guide/iostats.rst).
     const SECTOR_SIZE: u64 = 512;
     let read = text.lines().filter_map(|line| {
-        let words: Vec<&str> = line.split_ascii_whitespace().collect();
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let number = |at: usize| {
-            words
+            fields
                 .get(at)
-                .and_then(|word| word.parse::<u64>().ok())
+                .and_then(|field| field.parse::<u64>().ok())
                 .unwrap_or(0)
         };
         let stats = DiskStats {
@@ -86,7 +86,7 @@ pub fn parse_diskstats(text: &str) -> BTreeMap<String, DiskStats> {
             writes: number(7),
             written: number(9) * SECTOR_SIZE,
         };
-        Some((words.get(2)?.to_string(), stats))
+        Some((fields.get(2)?.to_string(), stats))
     });
     read.collect()
 }

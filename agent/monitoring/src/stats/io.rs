@@ -70,13 +70,13 @@ fn physical_interfaces(address: &str) -> BTreeMap<String, InterfaceUsageStats> {
         .map(String::as_str)
         .filter(|name| is_device(name))
         .collect();
-    let known = system::interfaces().unwrap_or_default();
+    let host_interfaces = system::interfaces().unwrap_or_default();
     if nics.is_empty() {
-        let own = known.iter().filter(|interface| {
+        let matching = host_interfaces.iter().filter(|interface| {
             let mut addresses = interface.addresses.iter();
-            addresses.any(|one| one.to_string() == address)
+            addresses.any(|candidate| candidate.to_string() == address)
         });
-        nics.extend(own.map(|interface| interface.name.as_str()));
+        nics.extend(matching.map(|interface| interface.name.as_str()));
     }
     let nics = nics.into_iter().filter_map(|name| {
         let stats = all.get(name)?;
@@ -118,8 +118,8 @@ pub fn process(mounts: &CgroupMounts, pid: i64) -> Option<TaskUsageStats> {
     interfaces.remove("lo");
     let group = |controller: &str| skep_host::core::cgroup::cgroup_dir(mounts, &groups, controller);
     let measure = TaskUsageStats {
-        received: Some(interfaces.values().map(|one| one.received).sum()),
-        sent: Some(interfaces.values().map(|one| one.sent).sum()),
+        received: Some(interfaces.values().map(|stats| stats.received).sum()),
+        sent: Some(interfaces.values().map(|stats| stats.sent).sum()),
         ..TaskUsageStats::default()
     };
     let measure = match group("") {

@@ -50,9 +50,9 @@ impl AddressSet {
         let mut v4 = Ranges::new();
         let mut v6 = Ranges::new();
         for network in networks {
-            let one = AddressSet::range(network.network(), network.broadcast());
-            v4.extend(one.v4);
-            v6.extend(one.v6);
+            let block = AddressSet::range(network.network(), network.broadcast());
+            v4.extend(block.v4);
+            v6.extend(block.v6);
         }
         AddressSet {
             v4: merged(v4),

@@ -25,9 +25,9 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
 /// Returns the data plane entries for host-mode ports that have an allow list. Each port gets one entry for
 /// the node's own addresses, and one for each dedicated floating IP. A dedicated address needs its own
 /// entries, because the eBPF programs use no other entries for that address.
-pub fn host_entries(items: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
+pub fn host_entries(assignments: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskAssignment> = BTreeMap::new();
-    for task in items.tasks.values() {
+    for task in assignments.tasks.values() {
         for port in host_ports(task) {
             let current = tasks.entry(port).or_insert(task);
             // When a new task replaces an old one on the port, the new task's allow list applies.
@@ -100,7 +100,7 @@ pub fn chain(tables: &Tables) -> String {
     // Each distinct allow list gets one chain, and a map leads from each port to its chain.
     let mut lists: BTreeMap<&[IpNet], usize> = BTreeMap::new();
     let mut ports: BTreeMap<(AddressScope, Protocol), BTreeMap<u16, usize>> = BTreeMap::new();
-    for shared in limited.chunk_by(|(_, one), (_, other)| Arc::ptr_eq(&one.allowed, &other.allowed)) {
+    for shared in limited.chunk_by(|(_, first), (_, other)| Arc::ptr_eq(&first.allowed, &other.allowed)) {
         let next = lists.len();
         let list = *lists.entry(&shared[0].1.allowed).or_insert(next);
         for (family, entry) in shared {

@@ -85,9 +85,9 @@ pub type TunnelAddresses = BTreeMap<u32, Vec<Ipv4Addr>>;
 impl ConnectivityChecker {
     /// Set `is_new` if this node has just joined the swarm. `first_run_id` seeds the ids of test runs, and
     /// should differ at each agent start.
-    pub fn new(own: u32, is_new: bool, first_run_id: u64) -> Self {
+    pub fn new(self_index: u32, is_new: bool, first_run_id: u64) -> Self {
         Self {
-            self_index: own,
+            self_index,
             peers: BTreeMap::new(),
             known_nodes: is_new.then(BTreeSet::new),
             next_run_id: first_run_id,
@@ -99,37 +99,37 @@ impl ConnectivityChecker {
     /// on this node may send.
     pub fn set_peers(
         &mut self,
-        items: &Assignments,
+        assignments: &Assignments,
         tunnel_addresses: &TunnelAddresses,
         mtu: u32,
         now: Duration,
     ) {
         // An MTU of 0 means that the peer's network is not running yet.
         let is_up = |peer: &&PeerAssignment| peer.index != self.self_index && peer.ready && peer.mtu != 0;
-        let up: BTreeMap<u32, &PeerAssignment> = items
+        let up: BTreeMap<u32, &PeerAssignment> = assignments
             .peers
             .values()
             .filter(is_up)
             .map(|peer| (peer.index, peer))
             .collect();
         let nodes: BTreeSet<u32> = up.keys().copied().chain([self.self_index]).collect();
-        let chosen = test_peers(self.self_index, &nodes, &managers(items));
+        let chosen = test_peers(self.self_index, &nodes, &managers(assignments));
         let near = neighbours(self.self_index, &nodes);
         self.peers.retain(|index, _| chosen.contains(index));
-        let with_network = items.peers.values().filter(|peer| peer.mtu != 0);
+        let with_network = assignments.peers.values().filter(|peer| peer.mtu != 0);
         let with_network: BTreeSet<u32> = with_network.map(|peer| peer.index).collect();
-        let known = self
+        let seen_before = self
             .known_nodes
             .replace(with_network.clone())
             .unwrap_or(with_network);
         for peer in chosen.iter().filter_map(|index| up.get(index)) {
-            let Some(address) = peer_addresses::peer_address(items, peer) else {
+            let Some(address) = peer_addresses::peer_address(assignments, peer) else {
                 continue;
             };
             let tested = self.peers.entry(peer.index).or_insert_with(|| TestedPeer {
                 address,
                 mtu,
-                up_since: (!known.contains(&peer.index)).then_some(now),
+                up_since: (!seen_before.contains(&peer.index)).then_some(now),
                 probe_fault: PathFault::default(),
                 silent_since: None,
                 failure_before_silence: None,
@@ -199,13 +199,13 @@ impl ConnectivityChecker {
                     continue;
                 };
                 self.next_run_id += 1;
-                if let Some((kind, number)) = check.poll(now, self.next_run_id) {
+                if let Some((kind, run_id)) = check.poll(now, self.next_run_id) {
                     let test = TestFrame {
                         kind,
                         path,
                         sender: self.self_index,
                         receiver: index,
-                        run_id: number,
+                        run_id,
                     };
                     packets.push(peer.packet(to, test));
                 }
@@ -298,8 +298,8 @@ impl ConnectivityChecker {
 }
 
 impl TestedPeer {
-    fn path_mut(&mut self, way: PathKind) -> Option<(IpAddr, &mut PathCheck)> {
-        match way {
+    fn path_mut(&mut self, path: PathKind) -> Option<(IpAddr, &mut PathCheck)> {
+        match path {
             PathKind::Plain => self.plain.as_mut().map(|check| (self.address, check)),
             PathKind::Tunnel => self.tunnel.as_mut().map(|(to, check)| (*to, check)),
         }
@@ -334,7 +334,7 @@ impl TestedPeer {
     /// received nothing from this node either.
     fn faults(
         &self,
-        own: u32,
+        self_index: u32,
         index: u32,
         is_outbound_broken: bool,
         now: Duration,
@@ -344,11 +344,11 @@ impl TestedPeer {
             true => ConnectivityFault::Path {
                 kind,
                 from: index,
-                to: own,
+                to: self_index,
             },
             false => ConnectivityFault::Path {
                 kind,
-                from: own,
+                from: self_index,
                 to: index,
             },
         };
@@ -383,9 +383,9 @@ impl TestedPeer {
     }
 }
 
-fn managers(items: &Assignments) -> BTreeSet<u32> {
-    let ids = items.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
-    ids.filter_map(|manager| items.peers.get(&manager.node_id))
+fn managers(assignments: &Assignments) -> BTreeSet<u32> {
+    let ids = assignments.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
+    ids.filter_map(|manager| assignments.peers.get(&manager.node_id))
         .map(|peer| peer.index)
         .collect()
 }

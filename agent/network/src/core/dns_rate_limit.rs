@@ -56,15 +56,15 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
     let mut queries = String::new();
     let mut replies = String::new();
     for (family, kind, limits) in FAMILIES {
-        let ours = addresses
+        let zone_addresses = addresses
             .iter()
             .filter(|address| address.is_ipv4() == (family == "ip"));
-        let ours: Vec<String> = ours.map(ToString::to_string).collect();
-        if ours.is_empty() {
+        let zone_addresses: Vec<String> = zone_addresses.map(ToString::to_string).collect();
+        if zone_addresses.is_empty() {
             continue;
         }
-        let ours = ours.join(", ");
-        let is_query = format!("\t\t{family} daddr {{ {ours} }} udp dport 53");
+        let zone_addresses = zone_addresses.join(", ");
+        let is_query = format!("\t\t{family} daddr {{ {zone_addresses} }} udp dport 53");
         for RateLimit { name, mask, rate } in limits {
             let set = format!("skep_{name}_{family}");
             let burst = 2 * rate;
@@ -75,7 +75,7 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
             );
         }
         queries += &format!("{is_query} notrack\n");
-        replies += &format!("\t\t{family} saddr {{ {ours} }} udp sport 53 notrack\n");
+        replies += &format!("\t\t{family} saddr {{ {zone_addresses} }} udp sport 53 notrack\n");
     }
     format!(
         "{removal}table inet {TABLE} {{

@@ -27,10 +27,10 @@ const DNS_PORT: u16 = 53;
 
 /// Builds the table for a node with these assignments. `namespaces` are the network namespaces of local
 /// containers, by address.
-pub fn table(items: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
-    let builder = TableBuilder::new(items, namespaces);
+pub fn table(assignments: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
+    let builder = TableBuilder::new(assignments, namespaces);
     let mut table = Table::default();
-    for network in items.networks.values().filter(|network| !network.ingress) {
+    for network in assignments.networks.values().filter(|network| !network.ingress) {
         table
             .networks
             .insert(network.network_id.clone(), builder.zone(network));
@@ -41,7 +41,7 @@ pub fn table(items: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Tab
 
 /// The assignments, indexed for building the table, and the local containers that may send queries.
 struct TableBuilder<'a> {
-    items: &'a Assignments,
+    assignments: &'a Assignments,
     containers: BTreeMap<String, Container<'a>>,
     /// By network id.
     services: BTreeMap<&'a str, Vec<&'a ServiceAssignment>>,
@@ -63,12 +63,12 @@ struct Container<'a> {
 }
 
 impl<'a> TableBuilder<'a> {
-    fn new(items: &'a Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
+    fn new(assignments: &'a Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
         let mut containers: BTreeMap<String, Container> = BTreeMap::new();
         // Clients come from task assignments, not endpoints: a task sends queries from its start to its end,
         // but has an endpoint only while it runs. Ended tasks are omitted, because their addresses may have
         // been reassigned.
-        let tasks = items.tasks.values();
+        let tasks = assignments.tasks.values();
         for task in tasks.filter(|task| task.observed_state <= TaskState::Running as i32) {
             let container = Container {
                 attachments: task.networks.iter().collect(),
@@ -79,7 +79,7 @@ impl<'a> TableBuilder<'a> {
             };
             containers.insert(format!("task/{}", task.id), container);
         }
-        for attachment in items.attachments.values() {
+        for attachment in assignments.attachments.values() {
             // A standalone container has one attachment for each network. During `docker network connect`,
             // the new attachment has a namespace before it has a container id.
             let mut addresses = attachment.network.addresses.iter();
@@ -101,11 +101,11 @@ impl<'a> TableBuilder<'a> {
                 .insert(attachment.network.network_id.clone(), links.collect());
         }
         let mut services: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-        for service in items.services.values() {
+        for service in assignments.services.values() {
             services.entry(&service.network_id).or_default().push(service);
         }
         let mut endpoints: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-        for endpoint in items
+        for endpoint in assignments
             .endpoints
             .values()
             .filter(|endpoint| !endpoint.draining || endpoint.resolves_early)
@@ -113,7 +113,7 @@ impl<'a> TableBuilder<'a> {
             endpoints.entry(&endpoint.network_id).or_default().push(endpoint);
         }
         Self {
-            items,
+            assignments,
             containers,
             services,
             endpoints,
@@ -132,8 +132,8 @@ impl<'a> TableBuilder<'a> {
             tasks.entry(&endpoint.service_id).or_default().push(endpoint);
         }
         for service in self.services.get(id).into_iter().flatten() {
-            let own = tasks.remove(service.service_id.as_str()).unwrap_or_default();
-            add_service(&mut zone, service, &own);
+            let service_tasks = tasks.remove(service.service_id.as_str()).unwrap_or_default();
+            add_service(&mut zone, service, &service_tasks);
         }
         for endpoint in endpoints {
             let addresses = ips(&endpoint.addresses);
@@ -141,8 +141,8 @@ impl<'a> TableBuilder<'a> {
                 add_endpoints(&mut zone, name, &[endpoint]);
             }
             if let Some(name) = endpoint.names.first() {
-                let known = addresses.into_iter().map(|address| (address, name.clone()));
-                zone.reverse.extend(known);
+                let records = addresses.into_iter().map(|address| (address, name.clone()));
+                zone.reverse.extend(records);
             }
         }
         zone
@@ -159,14 +159,14 @@ impl<'a> TableBuilder<'a> {
             let namespace = addresses().find_map(|address| namespaces.get(&address));
             let mut networks: Vec<&NetworkAssignment> = attachments
                 .iter()
-                .filter_map(|attached| self.items.networks.get(&attached.network_id))
+                .filter_map(|attached| self.assignments.networks.get(&attached.network_id))
                 .collect();
             // Docker searches a container's networks in this order (moby libnetwork `Endpoint.Less`).
             networks.sort_by_key(|network| (network.internal, &network.name));
             // This is also true while none of the container's networks is known yet, so that no query can leak to outside servers.
             let internal_only = networks.iter().all(|network| network.internal);
             // The managers resolve the swarm's names for the gateway. If the gateway resolved them through DNS, any container on its networks could take the name of an external authentication server.
-            let mut gateways = self.items.gateways.values();
+            let mut gateways = self.assignments.gateways.values();
             if gateways.any(|gateway| gateway.service_id == container.service_id) {
                 networks.clear();
             }
@@ -241,10 +241,10 @@ fn add_name(zone: &mut Zone, name: &str, addresses: &[IpAddr]) {
     if name.is_empty() {
         return;
     }
-    let known = zone.names.entry(key(name)).or_default();
+    let existing = zone.names.entry(key(name)).or_default();
     for address in addresses {
-        if !known.contains(address) {
-            known.push(*address);
+        if !existing.contains(address) {
+            existing.push(*address);
         }
     }
 }

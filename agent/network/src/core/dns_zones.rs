@@ -16,14 +16,14 @@ use skep_model::{
 
 /// The inputs from which the zones are built.
 pub struct ZoneInputs<'a> {
-    pub items: &'a Assignments,
+    pub assignments: &'a Assignments,
     /// By node index: `false` while the node fails its probes. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
     /// Nodes that fail their probes, but whose kernel still responds. Tasks on these nodes are used only if a service has no other tasks.
     pub silent: &'a BTreeSet<u32>,
     pub self_index: u32,
     /// This node's own addresses for clients.
-    pub own_addresses: &'a [IpAddr],
+    pub local_addresses: &'a [IpAddr],
     /// The host names that the gateway has routers for, in lower case.
     pub hosts: &'a BTreeSet<String>,
 }
@@ -52,14 +52,14 @@ const WELL_KNOWN_PORTS: &[(u32, &str)] = &[
 
 pub fn zones(inputs: &ZoneInputs<'_>) -> Zones {
     let mut zones = Zones::default();
-    for zone in inputs.items.zones.keys() {
+    for zone in inputs.assignments.zones.keys() {
         zones.add_zone(zone);
         let servers = inputs.mesh_addresses(true);
         zones.add(zone, SERVER, address_entry(servers));
-        for named in inputs.items.named.values() {
+        for named in inputs.assignments.named.values() {
             inputs.add_service(&mut zones, zone, named);
         }
-        let mut gateways = inputs.items.named.values().filter(|named| named.is_gateway);
+        let mut gateways = inputs.assignments.named.values().filter(|named| named.is_gateway);
         let gateway = gateways
             .next()
             .map(|gateway| inputs.addresses(gateway))
@@ -131,7 +131,7 @@ impl ZoneInputs<'_> {
     }
 
     fn published(&self, named: &ServiceDnsAssignment) -> Option<&PublishedServiceAssignment> {
-        self.items.published.get(&named.service_id)
+        self.assignments.published.get(&named.service_id)
     }
 
     /// The addresses at which clients can currently reach the service.
@@ -140,7 +140,7 @@ impl ZoneInputs<'_> {
         let mut nodes: Vec<&PeerAssignment> = nodes.collect();
         if nodes.is_empty() {
             let silent = self
-                .items
+                .assignments
                 .peers
                 .values()
                 .filter(|node| self.silent.contains(&node.index));
@@ -169,7 +169,7 @@ impl ZoneInputs<'_> {
 
     /// The addresses on which all published ports are reachable. Floating IPs outlive nodes, so the nodes' own addresses are used only for an address family that has no floating IP.
     fn mesh_addresses(&self, has_v6: bool) -> Vec<IpAddr> {
-        let shared: Vec<IpAddr> = shared_addresses(self.items)
+        let shared: Vec<IpAddr> = shared_addresses(self.assignments)
             .filter(|address| has_v6 || address.is_ipv4())
             .collect();
         let nodes = self
@@ -183,7 +183,7 @@ impl ZoneInputs<'_> {
 
     fn live_nodes(&self) -> impl Iterator<Item = &PeerAssignment> {
         let is_alive = |index| index == self.self_index || self.alive.get(&index).copied().unwrap_or(true);
-        let nodes = self.items.peers.values();
+        let nodes = self.assignments.peers.values();
         nodes.filter(move |node| node.ready && is_alive(node.index))
     }
 
@@ -194,7 +194,7 @@ impl ZoneInputs<'_> {
         if addresses.is_empty() {
             addresses.extend(parse_ip(&node.underlay));
             if node.index == self.self_index {
-                addresses.extend(self.own_addresses.iter().filter(|address| address.is_ipv6()));
+                addresses.extend(self.local_addresses.iter().filter(|address| address.is_ipv6()));
             }
         }
         addresses.retain(|address| has_v6 || address.is_ipv4());
@@ -203,8 +203,11 @@ impl ZoneInputs<'_> {
 }
 
 /// Floating IPs that are not dedicated to one service.
-pub fn shared_addresses(items: &Assignments) -> impl Iterator<Item = IpAddr> {
-    let shared = items.floating_ips.values().filter(|address| !address.dedicated);
+pub fn shared_addresses(assignments: &Assignments) -> impl Iterator<Item = IpAddr> {
+    let shared = assignments
+        .floating_ips
+        .values()
+        .filter(|address| !address.dedicated);
     shared.map(|address| Address::ip(address.address))
 }
 
@@ -215,19 +218,19 @@ fn srv_labels(port: &PortConfig) -> Vec<(String, &'static str)> {
         Protocol::Udp => "udp",
         Protocol::Sctp => "sctp",
     };
-    let known = WELL_KNOWN_PORTS
+    let well_known = WELL_KNOWN_PORTS
         .iter()
         .find(|(number, _)| *number == port.target_port);
-    let name = match known {
+    let name = match well_known {
         _ if !port.name.is_empty() => port.name.to_ascii_lowercase(),
         Some((_, name)) => name.to_string(),
         None if transport == "tcp" => "http".to_string(),
         None => String::new(),
     };
-    let words = [port.target_port.to_string(), name].into_iter();
-    words
-        .filter(|word| !word.is_empty())
-        .map(|word| (word, transport))
+    let labels = [port.target_port.to_string(), name].into_iter();
+    labels
+        .filter(|label| !label.is_empty())
+        .map(|label| (label, transport))
         .collect()
 }
 

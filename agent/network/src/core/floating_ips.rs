@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use skep_ebpf_loader::IngressEntry;
-use skep_failover::Held;
+use skep_failover::LeaseStatus;
 use skep_model::{Assignments, FloatingIpAssignment, ProviderState};
 
 use crate::core::links::{Link, NAME_PREFIX, Snapshot};
@@ -31,12 +31,12 @@ pub struct Placement {
 impl Placement {
     /// Whether the provider may still route the address to the previous active node, which is alive. Clouds
     /// filter source addresses, so replies must not leave through the new active node yet.
-    pub fn awaits_provider(&self, held: &Held, dead: &BTreeSet<u32>) -> bool {
-        let is_unconfirmed = match held.holder {
-            Some(holder) => self.unconfirmed.contains(&holder),
+    pub fn awaits_provider(&self, status: &LeaseStatus, dead: &BTreeSet<u32>) -> bool {
+        let is_unconfirmed = match status.holder {
+            Some(active) => self.unconfirmed.contains(&active),
             None => !self.unconfirmed.is_empty(),
         };
-        is_unconfirmed && held.previous.is_none_or(|previous| !dead.contains(&previous))
+        is_unconfirmed && status.previous.is_none_or(|previous| !dead.contains(&previous))
     }
 }
 
@@ -48,7 +48,7 @@ pub struct Interface {
     pub mac: [u8; 6],
     pub carrier: bool,
     /// The node's own address on the interface, the source of ARP requests to the router.
-    pub own_address: Option<Ipv4Addr>,
+    pub local_address: Option<Ipv4Addr>,
     /// The gateway of the default route through this interface.
     pub router: Option<Ipv4Addr>,
     /// The address's subnet, if no address of this node already gives the kernel a route to it.
@@ -60,17 +60,17 @@ pub type Placements = BTreeMap<u32, Placement>;
 
 /// Computes the placements of all floating IPs on this node, and the problems with them.
 pub fn placements(
-    items: &Assignments,
+    assignments: &Assignments,
     snapshot: &Snapshot,
     data_path_address: IpAddr,
     self_index: u32,
 ) -> (Placements, Vec<String>) {
     let mut by_index = Placements::new();
     let mut problems = Vec::new();
-    for item in items.floating_ips.values() {
-        let address = item.address.ip();
-        let subnet = item.address.net();
-        let mut link = choose_link(item, subnet, snapshot, data_path_address);
+    for assignment in assignments.floating_ips.values() {
+        let address = assignment.address.ip();
+        let subnet = assignment.address.net();
+        let mut link = choose_link(assignment, subnet, snapshot, data_path_address);
         // A running interface with IPv6 has at least a link-local address.
         let lacks_ipv6 = |link: &Link| link.running && !link.addresses.iter().any(IpAddr::is_ipv6);
         if let Some(link) = link.take_if(|link| address.is_ipv6() && lacks_ipv6(link)) {
@@ -78,9 +78,12 @@ pub fn placements(
                 "this node cannot hold floating IP {address}: {} has no IPv6",
                 link.name
             );
-            problems.extend(item.owners.contains(&self_index).then_some(problem));
-        } else if link.is_none() && !item.interface.is_empty() && item.owners.contains(&self_index) {
-            let name = &item.interface;
+            problems.extend(assignment.owners.contains(&self_index).then_some(problem));
+        } else if link.is_none()
+            && !assignment.interface.is_empty()
+            && assignment.owners.contains(&self_index)
+        {
+            let name = &assignment.interface;
             problems.push(format!(
                 "this node cannot hold floating IP {address}: it has no interface {name}"
             ));
@@ -88,25 +91,25 @@ pub fn placements(
         let interface = link.and_then(|link| interface(link, subnet, snapshot));
         if let Some(link) = link
             && interface.is_none()
-            && item.owners.contains(&self_index)
+            && assignment.owners.contains(&self_index)
         {
             let name = &link.name;
             problems.push(format!(
                 "this node cannot hold floating IP {address}: {name} is not an Ethernet interface"
             ));
         }
-        let unconfirmed = item
+        let unconfirmed = assignment
             .provider
             .iter()
             .filter(|(_, status)| status.state() != ProviderState::Assigned);
         let placement = Placement {
             address,
-            dedicated: item.dedicated,
+            dedicated: assignment.dedicated,
             interface,
-            is_two_node: item.observers.len() <= MAX_OBSERVERS_WITHOUT_MAJORITY,
+            is_two_node: assignment.observers.len() <= MAX_OBSERVERS_WITHOUT_MAJORITY,
             unconfirmed: unconfirmed.map(|(node, _)| *node).collect(),
         };
-        by_index.insert(item.index, placement);
+        by_index.insert(assignment.index, placement);
     }
     (by_index, problems)
 }
@@ -126,13 +129,13 @@ pub fn entries(placements: &Placements) -> Vec<IngressEntry> {
 
 /// Chooses the interface for a floating IP. Prefers the configured interface, then an interface in the address's subnet. Otherwise the address is routed: a public address arrives on the default route's interface, and a private address on the data path's interface.
 fn choose_link<'a>(
-    item: &FloatingIpAssignment,
+    assignment: &FloatingIpAssignment,
     subnet: IpNet,
     snapshot: &'a Snapshot,
     data_path_address: IpAddr,
 ) -> Option<&'a Link> {
-    if !item.interface.is_empty() {
-        return snapshot.by_name(&item.interface);
+    if !assignment.interface.is_empty() {
+        return snapshot.by_name(&assignment.interface);
     }
     let outside = snapshot
         .links
@@ -148,10 +151,10 @@ fn choose_link<'a>(
         .find(has_default_route);
     let same_subnet = outside
         .clone()
-        .find(|link| link.addresses.iter().any(|own| subnet.contains(own)));
+        .find(|link| link.addresses.iter().any(|local| subnet.contains(local)));
     let wider_subnet = outside
         .clone()
-        .find(|link| link.subnets.iter().any(|own| own.contains(&address)));
+        .find(|link| link.subnets.iter().any(|local| local.contains(&address)));
     let is_private = match address {
         IpAddr::V4(address) => address.is_private(),
         IpAddr::V6(address) => address.is_unique_local(),
@@ -164,26 +167,26 @@ fn choose_link<'a>(
 
 /// Returns `None` if the link has no Ethernet address, because nothing could be announced on it.
 fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interface> {
-    let own = link.subnets.iter().find_map(|known| match known {
-        IpNet::V4(known) if subnet.contains(&IpAddr::V4(known.addr())) => Some(known.addr()),
+    let in_subnet = link.subnets.iter().find_map(|local| match local {
+        IpNet::V4(local) if subnet.contains(&IpAddr::V4(local.addr())) => Some(local.addr()),
         _ => None,
     });
-    let first = link.subnets.iter().find_map(|known| match known {
-        IpNet::V4(known) => Some(known.addr()),
+    let first = link.subnets.iter().find_map(|local| match local {
+        IpNet::V4(local) => Some(local.addr()),
         IpNet::V6(_) => None,
     });
-    let is_known = snapshot
+    let has_route = snapshot
         .links
         .iter()
         .flat_map(|link| &link.subnets)
-        .any(|known| known.contains(&subnet.addr()));
-    let route = (!is_known && subnet.prefix_len() < subnet.max_prefix_len()).then(|| subnet.trunc());
+        .any(|local| local.contains(&subnet.addr()));
+    let route = (!has_route && subnet.prefix_len() < subnet.max_prefix_len()).then(|| subnet.trunc());
     Some(Interface {
         index: link.index,
         name: link.name.clone(),
         mac: link.mac.as_slice().try_into().ok()?,
         carrier: link.running,
-        own_address: own.or(first),
+        local_address: in_subnet.or(first),
         router: snapshot.routers.get(&link.index).copied(),
         route,
     })
@@ -249,7 +252,7 @@ mod tests {
         assert_eq!(problems, [""; 0]);
         assert_eq!(home.address, IpAddr::from([192, 168, 50, 100]));
         assert_eq!((interface.index, interface.route), (3, None));
-        assert_eq!(interface.own_address, Some(Ipv4Addr::new(192, 168, 50, 1)));
+        assert_eq!(interface.local_address, Some(Ipv4Addr::new(192, 168, 50, 1)));
         assert_eq!(interface.router, Some(Ipv4Addr::new(192, 168, 50, 254)));
     }
 
@@ -286,7 +289,7 @@ mod tests {
     #[test]
     fn replies_wait_for_the_provider_unless_the_previous_holder_is_dead() {
         let mut home = home("203.0.113.7/32", "").0;
-        let held = Held {
+        let held = LeaseStatus {
             holder: Some(2),
             since_unix_ms: 0,
             previous: Some(1),
@@ -303,7 +306,7 @@ mod tests {
     #[test]
     fn a_named_interface_wins_and_is_missed() {
         let interface = home("192.168.50.100/24", "eth2").0.interface.unwrap();
-        assert_eq!((interface.index, interface.own_address), (4, None));
+        assert_eq!((interface.index, interface.local_address), (4, None));
         // The route to the subnet goes through eth1. A second route would split the subnet.
         assert_eq!(interface.route, None);
         let (missing, problems) = home("192.168.50.100/24", "eth7");

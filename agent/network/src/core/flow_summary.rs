@@ -24,7 +24,7 @@ pub struct FlowAggregator(BTreeMap<FlowSample, (u64, u64)>);
 impl FlowAggregator {
     pub fn add(&mut self, mut sample: FlowSample) {
         // Skips the ARP requests that containers send before they open a connection.
-        if sample.ends.is_none() && sample.dropped.is_none() {
+        if sample.endpoints.is_none() && sample.dropped.is_none() {
             return;
         }
         let packets = take(&mut sample.packets);
@@ -44,13 +44,13 @@ impl FlowAggregator {
     /// Returns the totals as flows with names, and resets them.
     pub fn take_flows(
         &mut self,
-        items: &Assignments,
+        assignments: &Assignments,
         locals: &BTreeMap<String, ConnectedEndpoint>,
         at: Timestamp,
     ) -> Vec<Flow> {
-        let names = NameIndex::new(items, locals);
-        let own = items.swarm.as_ref().map_or(0, |swarm| swarm.self_index);
-        let node = names.node(own);
+        let names = NameIndex::new(assignments, locals);
+        let self_index = assignments.swarm.as_ref().map_or(0, |swarm| swarm.self_index);
+        let node = names.node(self_index);
         let flow = |(sample, (packets, bytes)): (FlowSample, (u64, u64))| Flow {
             at,
             node: node.clone(),
@@ -85,27 +85,31 @@ struct NameIndex<'a> {
 }
 
 impl<'a> NameIndex<'a> {
-    fn new(items: &'a Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Self {
-        let peers = items.peers.values();
+    fn new(assignments: &'a Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Self {
+        let peers = assignments.peers.values();
         let mut names = Self {
-            networks: items.networks.values().map(|one| (one.vni, one)).collect(),
+            networks: assignments
+                .networks
+                .values()
+                .map(|entry| (entry.vni, entry))
+                .collect(),
             owners: BTreeMap::new(),
-            published: services_by_port(items),
+            published: services_by_port(assignments),
             nodes: peers
                 .clone()
-                .map(|one| (one.index, one.hostname.as_str()))
+                .map(|entry| (entry.index, entry.hostname.as_str()))
                 .collect(),
             node_addresses: peers
-                .filter_map(|one| Some((parse_ip(&one.underlay)?, one.hostname.as_str())))
+                .filter_map(|entry| Some((parse_ip(&entry.underlay)?, entry.hostname.as_str())))
                 .collect(),
             interfaces: locals
                 .values()
-                .map(|one| (one.ifindex, (one.address.into(), one.vni)))
+                .map(|entry| (entry.ifindex, (entry.address.into(), entry.vni)))
                 .collect(),
         };
-        names.add_services(items);
-        names.add_own_tasks(items);
-        names.add_endpoints(items);
+        names.add_services(assignments);
+        names.add_local_tasks(assignments);
+        names.add_endpoints(assignments);
         names
     }
 
@@ -115,8 +119,8 @@ impl<'a> NameIndex<'a> {
             .map_or_else(String::new, ToString::to_string)
     }
 
-    fn add_services(&mut self, items: &'a Assignments) {
-        for service in items.services.values() {
+    fn add_services(&mut self, assignments: &'a Assignments) {
+        for service in assignments.services.values() {
             for vip in &service.vips {
                 let owner = AddressOwner {
                     service: service.name.clone(),
@@ -128,9 +132,9 @@ impl<'a> NameIndex<'a> {
     }
 
     /// Adds the addresses of the tasks on this node. `assignments.endpoints` does not list a task that is still starting.
-    fn add_own_tasks(&mut self, items: &'a Assignments) {
-        let Some(swarm) = &items.swarm else { return };
-        for task in items.tasks.values() {
+    fn add_local_tasks(&mut self, assignments: &'a Assignments) {
+        let Some(swarm) = &assignments.swarm else { return };
+        for task in assignments.tasks.values() {
             let owner = AddressOwner {
                 service: task.service.name.clone(),
                 task: format!(
@@ -149,14 +153,14 @@ impl<'a> NameIndex<'a> {
         }
     }
 
-    fn add_endpoints(&mut self, items: &'a Assignments) {
-        let services = items.services.values();
+    fn add_endpoints(&mut self, assignments: &'a Assignments) {
+        let services = assignments.services.values();
         let mut services: BTreeMap<&str, &str> = services
             .map(|one| (one.service_id.as_str(), one.name.as_str()))
             .collect();
-        let published = items.published.values();
+        let published = assignments.published.values();
         services.extend(published.map(|one| (one.service_id.as_str(), one.service_name.as_str())));
-        for endpoint in items.endpoints.values() {
+        for endpoint in assignments.endpoints.values() {
             let name = endpoint.names.first().map_or("", String::as_str);
             let ending = format!(".{}", endpoint.id);
             let task = name.strip_suffix(&ending).unwrap_or(name);
@@ -174,13 +178,13 @@ impl<'a> NameIndex<'a> {
     }
 
     fn flow(&self, sample: &FlowSample) -> Flow {
-        let (own, vni) = match self.interfaces.get(&sample.ifindex) {
+        let (local_address, vni) = match self.interfaces.get(&sample.ifindex) {
             Some((address, vni)) => (Some(*address), *vni),
             None => (None, 0),
         };
         let vni = if sample.network == 0 { vni } else { sample.network };
         let network = self.networks.get(&vni).copied();
-        let (from, to) = match sample.ends {
+        let (from, to) = match sample.endpoints {
             Some((source, destination)) => {
                 let from = self.sender(network, source, sample.entry);
                 let to = self.receiver(network, sample, destination, from.task.is_empty());
@@ -190,7 +194,8 @@ impl<'a> NameIndex<'a> {
             }
             // The packet's headers were not read, but its interface shows who sent it.
             None => {
-                let from = own.map(|own| self.flow_end(network, (own, 0).into()));
+                let from =
+                    local_address.map(|local_address| self.flow_end(network, (local_address, 0).into()));
                 (from.unwrap_or_default(), FlowEnd::default())
             }
         };
@@ -261,14 +266,15 @@ impl<'a> NameIndex<'a> {
     /// sender.
     fn find_in_any_network(&self, address: IpAddr) -> Option<&AddressOwner> {
         let networks = self.networks.values();
-        let mut found = networks.filter_map(|one| self.owners.get(&(one.network_id.as_str(), address)));
+        let mut found =
+            networks.filter_map(|network| self.owners.get(&(network.network_id.as_str(), address)));
         found.next().filter(|_| found.next().is_none())
     }
 
     fn flow_end(&self, network: Option<&NetworkAssignment>, at: SocketAddr) -> FlowEnd {
-        let known = network.and_then(|network| self.owners.get(&(network.network_id.as_str(), at.ip())));
-        let mut owner = known.cloned().unwrap_or_default();
-        if known.is_none() {
+        let found = network.and_then(|network| self.owners.get(&(network.network_id.as_str(), at.ip())));
+        let mut owner = found.cloned().unwrap_or_default();
+        if found.is_none() {
             let node = self.node_addresses.get(&at.ip());
             owner.node = node.map_or_else(String::new, ToString::to_string);
         }
@@ -282,9 +288,9 @@ impl<'a> NameIndex<'a> {
     }
 }
 
-fn services_by_port(items: &Assignments) -> BTreeMap<(u8, u16), &str> {
+fn services_by_port(assignments: &Assignments) -> BTreeMap<(u8, u16), &str> {
     let mut found = BTreeMap::new();
-    for service in items.published.values() {
+    for service in assignments.published.values() {
         let ports = service.ports.iter();
         for port in ports.filter(|port| port.publish_mode == PublishMode::Ingress as i32) {
             if let (Some(protocol), Ok(number)) =

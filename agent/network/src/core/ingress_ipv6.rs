@@ -41,15 +41,15 @@ impl Backend<'_> {
 }
 
 pub fn backends<'a>(
-    items: &'a Assignments,
+    assignments: &'a Assignments,
     locals: &'a BTreeMap<String, ConnectedEndpoint>,
 ) -> Vec<Backend<'a>> {
     let locals: BTreeMap<_, _> = locals
         .values()
         .map(|local| ((local.vni, local.address), local))
         .collect();
-    let backends = items.tasks.values().filter_map(|task| {
-        let service = items.published.get(&task.service_id)?;
+    let backends = assignments.tasks.values().filter_map(|task| {
+        let service = assignments.published.get(&task.service_id)?;
         let mut addresses = task.networks.iter().filter_map(|network| v4(&network.addresses));
         let local = *addresses.find_map(|address| locals.get(&(service.ingress_vni, address)))?;
         Some(Backend { local, task, service })

@@ -121,7 +121,7 @@ impl Snapshot {
 /// Whether Skep's four node interfaces are up with the given indexes and MTU, and `skep0` has its MAC and the
 /// resolver's address.
 pub fn are_node_links_intact(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Addr) -> bool {
-    let is_right = |name: &str, index: u32| {
+    let is_intact = |name: &str, index: u32| {
         snapshot
             .by_name(name)
             .is_some_and(|link| link.index == index && link.mtu == mtu && link.up)
@@ -130,7 +130,7 @@ pub fn are_node_links_intact(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, r
     NODE_LINKS
         .into_iter()
         .zip(indexes)
-        .all(|(name, index)| is_right(name, index))
+        .all(|(name, index)| is_intact(name, index))
         && host.is_some_and(|host| host.mac == HOST_MAC && host.addresses.contains(&IpAddr::V4(resolver)))
 }
 

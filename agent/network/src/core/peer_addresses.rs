@@ -33,8 +33,8 @@ pub fn advertises_public(peer: &PeerAssignment) -> bool {
     parse_ip(&peer.underlay).is_some_and(is_public)
 }
 
-fn own_peer(items: &Assignments) -> Option<&PeerAssignment> {
-    items.peers.get(&items.swarm.as_ref()?.self_node_id)
+fn local_peer(assignments: &Assignments) -> Option<&PeerAssignment> {
+    assignments.peers.get(&assignments.swarm.as_ref()?.self_node_id)
 }
 
 /// Returns the address at which `from` reaches `to`. Packets from `to` also arrive at `from` with this source address.
@@ -53,23 +53,28 @@ pub fn address_between(from: &PeerAssignment, to: &PeerAssignment) -> Option<IpA
 }
 
 /// The address that this node uses for `peer`.
-pub fn peer_address(items: &Assignments, peer: &PeerAssignment) -> Option<IpAddr> {
-    own_peer(items).map_or_else(|| parse_ip(&peer.underlay), |own| address_between(own, peer))
+pub fn peer_address(assignments: &Assignments, peer: &PeerAssignment) -> Option<IpAddr> {
+    local_peer(assignments).map_or_else(
+        || parse_ip(&peer.underlay),
+        |this_node| address_between(this_node, peer),
+    )
 }
 
 /// Returns this node's advertised address if NAT translates it to `local`.
-pub fn translated_address(items: &Assignments, local: IpAddr) -> Option<IpAddr> {
-    let own = own_peer(items).filter(|own| own.local_address.is_some())?;
-    parse_ip(&own.underlay).filter(|advertised| *advertised != local)
+pub fn translated_address(assignments: &Assignments, local: IpAddr) -> Option<IpAddr> {
+    let this_node = local_peer(assignments).filter(|this_node| this_node.local_address.is_some())?;
+    parse_ip(&this_node.underlay).filter(|advertised| *advertised != local)
 }
 
 /// Makes the data plane use `local` as its source address, and recognize the advertised addresses that are not in `tables.nodes`.
-pub fn add_nat_addresses(tables: &mut Tables, items: &Assignments, self_index: u32, local: IpAddr) {
-    if let Some(own) = tables.nodes.iter_mut().find(|node| node.index == self_index) {
-        own.underlay = local;
+pub fn add_nat_addresses(tables: &mut Tables, assignments: &Assignments, self_index: u32, local: IpAddr) {
+    if let Some(this_node) = tables.nodes.iter_mut().find(|node| node.index == self_index) {
+        this_node.underlay = local;
     }
-    tables.other_addresses.extend(translated_address(items, local));
-    let translated = items
+    tables
+        .other_addresses
+        .extend(translated_address(assignments, local));
+    let translated = assignments
         .peers
         .values()
         .filter(|peer| peer.local_address.is_some() && peer.index != self_index);
@@ -79,13 +84,16 @@ pub fn add_nat_addresses(tables: &mut Tables, items: &Assignments, self_index: u
 }
 
 /// The indexes of the nodes whose path to this node has a public address at either end.
-pub fn public_peers(items: &Assignments) -> Vec<u32> {
-    let Some(own) = own_peer(items) else {
+pub fn public_peers(assignments: &Assignments) -> Vec<u32> {
+    let Some(this_node) = local_peer(assignments) else {
         return Vec::new();
     };
-    let others = items.peers.values().filter(|peer| peer.index != own.index);
+    let others = assignments
+        .peers
+        .values()
+        .filter(|peer| peer.index != this_node.index);
     let public = others.filter(|peer| {
-        [address_between(own, peer), address_between(peer, own)]
+        [address_between(this_node, peer), address_between(peer, this_node)]
             .into_iter()
             .flatten()
             .any(is_public)

@@ -38,8 +38,8 @@ pub fn protocol_of(number: i32) -> Option<Protocol> {
 }
 
 /// The ports that every node serves on its own addresses. Ports that are tied to a floating IP are left out.
-pub fn published_ports(items: &Assignments) -> BTreeSet<Port> {
-    let services = items.published.values();
+pub fn published_ports(assignments: &Assignments) -> BTreeSet<Port> {
+    let services = assignments.published.values();
     let ports = services
         .filter(|service| service.floating_ip.is_none())
         .flat_map(|service| &service.ports)
@@ -65,7 +65,10 @@ pub fn ranges(numbers: impl IntoIterator<Item = u16>) -> Vec<String> {
         [first, .., last] => format!("{first}-{last}"),
         single => single.iter().map(ToString::to_string).collect(),
     };
-    numbers.chunk_by(|one, next| one + 1 == *next).map(text).collect()
+    numbers
+        .chunk_by(|previous, next| previous + 1 == *next)
+        .map(text)
+        .collect()
 }
 
 /// Groups failed ports by cause, so that even thousands of ports need only one short message for each cause.

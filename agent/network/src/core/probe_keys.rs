@@ -6,8 +6,8 @@ use skep_model::Assignments;
 
 /// Returns the key that signs probes. During a key rotation, also returns a second key that is accepted on
 /// received probes.
-pub fn probe_keys(items: &Assignments) -> Keys {
-    let Some(swarm) = &items.swarm else {
+pub fn probe_keys(assignments: &Assignments) -> Keys {
+    let Some(swarm) = &assignments.swarm else {
         return Keys::default();
     };
     let keys = [&swarm.probe_key, &swarm.secondary_probe_key];

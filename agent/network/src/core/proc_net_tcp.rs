@@ -70,10 +70,10 @@ impl SocketEntry {
 /// Parses `sl local_address rem_address st tx_queue:rx_queue ...`. All numbers are hexadecimal. Only
 /// addresses are printed as 32-bit words in host byte order.
 fn parse_line(text: &str) -> Option<SocketEntry> {
-    let mut words = text.split_ascii_whitespace().skip(1);
-    let (address, port) = words.next()?.split_once(':')?;
-    let state = words.nth(1)?;
-    let (unacknowledged, _) = words.next()?.split_once(':')?;
+    let mut fields = text.split_ascii_whitespace().skip(1);
+    let (address, port) = fields.next()?.split_once(':')?;
+    let state = fields.nth(1)?;
+    let (unacknowledged, _) = fields.next()?.split_once(':')?;
     Some(SocketEntry {
         port: u16::from_str_radix(port, 16).ok()?,
         state: u8::from_str_radix(state, 16).ok()?,

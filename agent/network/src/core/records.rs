@@ -49,10 +49,10 @@ pub enum RequestError {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriverRecords {
     /// The local Docker networks that represent overlays, by the Engine's network id.
-    pub twins: BTreeMap<String, LocalNetworkRecord>,
+    pub local_networks: BTreeMap<String, LocalNetworkRecord>,
     /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has
     /// created on this node.
-    pub parts: BTreeMap<String, String>,
+    pub external_networks: BTreeMap<String, String>,
     /// The container endpoints, by the Engine's endpoint id.
     pub endpoints: BTreeMap<String, EndpointRecord>,
     /// The number that was most recently assigned to a container.
@@ -91,11 +91,11 @@ pub struct LocalNetworkRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointRecord {
     /// The Engine's id of the endpoint's network.
-    pub twin: String,
+    pub engine_network_id: String,
     pub address: Ipv4Addr,
     pub address_v6: Option<Ipv6Addr>,
     /// Whether the container's default route leads through another driver's network.
-    pub leaves_elsewhere: bool,
+    pub routes_via_other_network: bool,
     /// This is `Some` between Docker's Join and Leave calls for the endpoint.
     pub joined: Option<JoinRecord>,
     /// The ports that the container publishes with `docker run -p`.
@@ -203,15 +203,16 @@ impl DriverRecords {
             internal: request.internal(),
             gateway_v6: gateway_v6.and_then(|gateway| gateway.parse().ok()),
         };
-        self.twins.insert(request.network_id.clone(), record);
+        self.local_networks.insert(request.network_id.clone(), record);
         Ok(())
     }
 
     /// Forgets a network and its endpoints.
     pub fn delete_network(&mut self, network_id: &str) {
-        self.twins.remove(network_id);
-        self.parts.remove(network_id);
-        self.endpoints.retain(|_, endpoint| endpoint.twin != network_id);
+        self.local_networks.remove(network_id);
+        self.external_networks.remove(network_id);
+        self.endpoints
+            .retain(|_, endpoint| endpoint.engine_network_id != network_id);
     }
 
     /// Creates an endpoint, if the swarm has assigned the endpoint's address to this node.
@@ -221,7 +222,7 @@ impl DriverRecords {
     /// has the address.
     pub fn create_endpoint(
         &mut self,
-        items: &Assignments,
+        assignments: &Assignments,
         request: &driver_protocol::CreateEndpoint,
     ) -> Result<driver_protocol::CreateEndpointResponse, RequestError> {
         let local_network = self.local_network(&request.network_id)?;
@@ -231,7 +232,7 @@ impl DriverRecords {
             .split('/')
             .next()
             .and_then(|text| text.parse::<Ipv4Addr>().ok());
-        let assigned = assigned_addresses(items, &local_network.network_id);
+        let assigned = assigned_addresses(assignments, &local_network.network_id);
         let not_assigned = |address: &str| RequestError::NotAssigned {
             address: address.to_string(),
             network: local_network.network_id.clone(),
@@ -243,16 +244,16 @@ impl DriverRecords {
             "" => None,
             text => {
                 let address = text.parse().ok();
-                let known = address.filter(|address| assigned.contains(&IpAddr::V6(*address)));
-                Some(known.ok_or_else(|| not_assigned(text))?)
+                let verified = address.filter(|address| assigned.contains(&IpAddr::V6(*address)));
+                Some(verified.ok_or_else(|| not_assigned(text))?)
             }
         };
         let options = request.options.as_ref();
-        let leaves_elsewhere = options.is_some_and(|options| options.contains_key(NO_GATEWAY_OPTION))
-            || has_external_gateway(items, &local_network.network_id, address);
+        let routes_via_other_network = options.is_some_and(|options| options.contains_key(NO_GATEWAY_OPTION))
+            || has_external_gateway(assignments, &local_network.network_id, address);
         let taken = self.endpoints.iter().any(|(id, other)| {
             *id != request.endpoint_id
-                && other.twin == request.network_id
+                && other.engine_network_id == request.network_id
                 && other.address == address
                 && other.joined.is_some()
         });
@@ -263,12 +264,12 @@ impl DriverRecords {
         // Removes any stale endpoint with this address. Such an endpoint remains when Docker never sends a
         // Leave for a container.
         self.endpoints
-            .retain(|_, other| other.twin != request.network_id || other.address != address);
+            .retain(|_, other| other.engine_network_id != request.network_id || other.address != address);
         let record = EndpointRecord {
-            twin: request.network_id.clone(),
+            engine_network_id: request.network_id.clone(),
             address,
             address_v6,
-            leaves_elsewhere,
+            routes_via_other_network,
             joined: None,
             ports: Vec::new(),
         };
@@ -401,7 +402,7 @@ impl DriverRecords {
     pub fn connected_endpoints(&self) -> BTreeMap<String, ConnectedEndpoint> {
         let connected = self.endpoints.iter().filter_map(|(id, endpoint)| {
             let joined = endpoint.joined.as_ref()?;
-            let network = self.twins.get(&endpoint.twin)?;
+            let network = self.local_networks.get(&endpoint.engine_network_id)?;
             let local = ConnectedEndpoint {
                 network_id: network.network_id.clone(),
                 vni: network.vni,
@@ -421,13 +422,13 @@ impl DriverRecords {
 
     /// Maps the Engine's id of each local network to the swarm's id of that network.
     pub fn local_network_ids(&self) -> BTreeMap<String, String> {
-        let networks = self.twins.iter();
+        let networks = self.local_networks.iter();
         let networks = networks.map(|(id, network)| (id.clone(), network.network_id.clone()));
-        networks.chain(self.parts.clone()).collect()
+        networks.chain(self.external_networks.clone()).collect()
     }
 
     fn local_network(&self, network_id: &str) -> Result<&LocalNetworkRecord, RequestError> {
-        self.twins
+        self.local_networks
             .get(network_id)
             .ok_or_else(|| RequestError::UnknownNetwork(network_id.to_string()))
     }
@@ -479,10 +480,12 @@ fn join_response(
     endpoint: &EndpointRecord,
     resolver: Option<Ipv4Net>,
 ) -> driver_protocol::JoinResponse {
-    let own = endpoint.address;
+    let address = endpoint.address;
     let is_other_subnet = |subnet: &&String| match subnet.parse::<IpNet>() {
-        Ok(IpNet::V4(subnet)) => !subnet.contains(&own),
-        Ok(IpNet::V6(subnet)) => endpoint.address_v6.is_some_and(|own| !subnet.contains(&own)),
+        Ok(IpNet::V4(subnet)) => !subnet.contains(&address),
+        Ok(IpNet::V6(subnet)) => endpoint
+            .address_v6
+            .is_some_and(|address| !subnet.contains(&address)),
         Err(_) => false,
     };
     let subnets = [&network.subnet].into_iter().chain(&network.more_subnets);
@@ -501,7 +504,7 @@ fn join_response(
         route_type: driver_protocol::ROUTE_NEXT_HOP,
         next_hop: gateway.to_string(),
     });
-    let has_no_gateway = network.internal || endpoint.leaves_elsewhere;
+    let has_no_gateway = network.internal || endpoint.routes_via_other_network;
     driver_protocol::JoinResponse {
         interface_name: driver_protocol::InterfaceName {
             src_name: container_name.to_string(),
@@ -531,22 +534,25 @@ fn mac_text(address: Ipv4Addr) -> String {
 
 /// Whether the task with this address is also on a network in which the local Engine assigns the addresses.
 /// If so, the task's default route uses that network's gateway, as in Swarm.
-fn has_external_gateway(items: &Assignments, network_id: &str, address: Ipv4Addr) -> bool {
+fn has_external_gateway(assignments: &Assignments, network_id: &str, address: Ipv4Addr) -> bool {
     let is_this_endpoint = |attachment: &NetworkAttachment| {
         attachment.network_id == network_id && v4(&attachment.addresses) == Some(address)
     };
     let has_gateway = |attachment: &NetworkAttachment| {
-        let network = items.networks.get(&attachment.network_id);
+        let network = assignments.networks.get(&attachment.network_id);
         attachment.addresses.is_empty() && !network.is_some_and(|network| network.internal)
     };
-    let mut tasks = items.tasks.values();
+    let mut tasks = assignments.tasks.values();
     tasks.any(|task| task.networks.iter().any(is_this_endpoint) && task.networks.iter().any(has_gateway))
 }
 
 /// The addresses that the swarm has assigned in this network to this node's tasks and attached containers.
-fn assigned_addresses(items: &Assignments, network_id: &str) -> BTreeSet<IpAddr> {
-    let from_tasks = items.tasks.values().flat_map(|task| &task.networks);
-    let from_containers = items.attachments.values().map(|attachment| &attachment.network);
+fn assigned_addresses(assignments: &Assignments, network_id: &str) -> BTreeSet<IpAddr> {
+    let from_tasks = assignments.tasks.values().flat_map(|task| &task.networks);
+    let from_containers = assignments
+        .attachments
+        .values()
+        .map(|attachment| &attachment.network);
     let attachments = from_tasks.chain(from_containers);
     let ours = attachments.filter(|attachment| attachment.network_id == network_id);
     let addresses = ours

@@ -34,8 +34,8 @@ pub fn defaults(resolv_conf: &str, daemon_json: &str) -> DnsConfig {
 /// The values of each line that begins with `keyword`.
 fn directive_values(resolv_conf: &str, keyword: &str) -> impl Iterator<Item = Vec<String>> {
     resolv_conf.lines().filter_map(move |line| {
-        let mut words = line.split_whitespace();
-        (words.next()? == keyword).then(|| words.map(str::to_string).collect())
+        let mut fields = line.split_whitespace();
+        (fields.next()? == keyword).then(|| fields.map(str::to_string).collect())
     })
 }
 

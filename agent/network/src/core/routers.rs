@@ -9,21 +9,22 @@ use skep_orchestrator::network::routed_sources::{LABEL, MAX_NETWORKS, overlaps};
 
 const _: () = assert!(MAX_NETWORKS <= MAX_ROUTED_NETWORKS);
 
-pub fn entries(items: &Assignments, problems: &mut Vec<String>) -> Vec<RouterEntry> {
+pub fn entries(assignments: &Assignments, problems: &mut Vec<String>) -> Vec<RouterEntry> {
     let mut entries = Vec::new();
-    for endpoint in items
+    for endpoint in assignments
         .endpoints
         .values()
         .filter(|endpoint| !endpoint.sources.is_empty())
     {
-        let (Some(network), Some(address)) =
-            (items.networks.get(&endpoint.network_id), v4(&endpoint.addresses))
-        else {
+        let (Some(network), Some(address)) = (
+            assignments.networks.get(&endpoint.network_id),
+            v4(&endpoint.addresses),
+        ) else {
             continue;
         };
         let mut networks = Vec::new();
         for source in endpoint.sources.iter().map(|source| source.net()) {
-            if let Some(used) = used_by_swarm(items).find(|used| overlaps(source, *used)) {
+            if let Some(used) = used_by_swarm(assignments).find(|used| overlaps(source, *used)) {
                 let name = endpoint.names.first().unwrap_or(&endpoint.id);
                 problems.push(format!("container {name} cannot route for {source} (label {LABEL}), because the swarm uses {used}"));
             } else if let IpNet::V4(source) = source {
@@ -39,10 +40,16 @@ pub fn entries(items: &Assignments, problems: &mut Vec<String>) -> Vec<RouterEnt
     entries
 }
 
-fn used_by_swarm(items: &Assignments) -> impl Iterator<Item = IpNet> {
-    let subnets = items.networks.values().flat_map(|network| &network.ipam);
-    let nodes = items.peers.values().filter_map(|peer| parse_ip(&peer.underlay));
-    let ingress = items.floating_ips.values().map(|item| item.address.ip());
+fn used_by_swarm(assignments: &Assignments) -> impl Iterator<Item = IpNet> {
+    let subnets = assignments.networks.values().flat_map(|network| &network.ipam);
+    let nodes = assignments
+        .peers
+        .values()
+        .filter_map(|peer| parse_ip(&peer.underlay));
+    let ingress = assignments
+        .floating_ips
+        .values()
+        .map(|floating_ip| floating_ip.address.ip());
     subnets
         .filter_map(|ipam| ipam.subnet.parse().ok())
         .chain(nodes.chain(ingress).map(IpNet::from))

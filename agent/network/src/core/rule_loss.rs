@@ -44,9 +44,9 @@ impl RuleLossDetector {
                 NEW_GENERATION => {
                     let RuleLossDetector {
                         table_lost: table,
-                        rules_lost: way,
+                        rules_lost: rules,
                     } = std::mem::take(self);
-                    is_lost |= table || way;
+                    is_lost |= table || rules;
                 }
                 _ => {}
             }
@@ -76,7 +76,10 @@ fn is_for_table(message: &[u8], table: &str) -> bool {
 /// Skep's own tables are ignored, because Skep replaces all their rules at each change.
 fn mentions_skep_interface(message: &[u8]) -> bool {
     let ours = NAME_PREFIX.as_bytes();
-    !table_name(message).starts_with(ours) && table_name(message).windows(ours.len()).any(|part| part == ours)
+    !table_name(message).starts_with(ours)
+        && table_name(message)
+            .windows(ours.len())
+            .any(|window| window == ours)
 }
 
 #[cfg(test)]

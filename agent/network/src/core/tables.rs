@@ -32,7 +32,7 @@ use crate::core::{allow_lists, peer_addresses, routers};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
-    pub items: &'a Assignments,
+    pub assignments: &'a Assignments,
     /// Whether each node is alive according to the probes, by node index. Nodes without an entry count as
     /// alive.
     pub alive: &'a BTreeMap<u32, bool>,
@@ -86,7 +86,7 @@ impl Inputs<'_> {
         let is_preferred = |endpoint: &EndpointAssignment| !endpoint.draining && self.is_reachable(endpoint);
         // `served` lists the services that have a reachable endpoint. It is filled only while some node's
         // agent is down.
-        let endpoints = self.items.endpoints.values();
+        let endpoints = self.assignments.endpoints.values();
         let preferred = endpoints.filter(|endpoint| !self.silent.is_empty() && is_preferred(endpoint));
         let served: BTreeSet<(&str, &str)> = preferred
             .filter(|endpoint| !endpoint.service_id.is_empty())
@@ -111,7 +111,7 @@ pub struct BuildOutput {
 
 pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     let mut built = BuildOutput::default();
-    let networks = networks(inputs.items);
+    let networks = networks(inputs.assignments);
     for network in networks.values() {
         match network_entries(network, inputs.mtu) {
             Ok(entries) => built.tables.networks.extend(entries),
@@ -120,20 +120,20 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     }
     let derived = derived_ingress_entry(inputs, &built.tables.networks);
     built.tables.networks.extend(derived);
-    built.tables.mesh_encrypted = is_mesh_encrypted(inputs.items);
-    built.tables.metrics_port = metrics_port(inputs.items);
+    built.tables.mesh_encrypted = is_mesh_encrypted(inputs.assignments);
+    built.tables.metrics_port = metrics_port(inputs.assignments);
     built.tables.uplinks = inputs.uplinks.to_vec();
     built.tables.ingress = floating_ips::entries(inputs.floating_ip_interfaces);
     built.tables.nodes = node_entries(inputs);
     built.tables.endpoints = endpoint_entries(inputs, &networks);
-    built.tables.routers = routers::entries(inputs.items, &mut built.problems);
+    built.tables.routers = routers::entries(inputs.assignments, &mut built.problems);
     built.tables.services = service_entries(inputs, &networks);
-    for published in inputs.items.published.values() {
+    for published in inputs.assignments.published.values() {
         add_published_ports(inputs, published, &mut built);
     }
     let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.floating_ip);
     let in_mesh: BTreeSet<_> = built.tables.published.iter().map(key).collect();
-    for entry in allow_lists::host_entries(inputs.items, &built.tables.ingress) {
+    for entry in allow_lists::host_entries(inputs.assignments, &built.tables.ingress) {
         // While a port changes between host mode and ingress mode, the ingress entry takes precedence.
         if in_mesh.contains(&key(&entry)) {
             continue;
@@ -149,17 +149,17 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
 /// Returns a copy of the assignments for DNS and the gateway. In the copy, endpoints that get no new
 /// connections are marked as draining.
 pub fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
-    let mut items = inputs.items.clone();
+    let mut assignments = inputs.assignments.clone();
     let is_chosen = inputs.backend_filter();
-    for endpoint in items.endpoints.values_mut() {
+    for endpoint in assignments.endpoints.values_mut() {
         // This node knows before the managers whether its own standalone containers run.
-        if inputs.items.attachments.contains_key(&endpoint.id) {
+        if inputs.assignments.attachments.contains_key(&endpoint.id) {
             endpoint.draining = false;
         }
         endpoint.draining = !is_chosen(endpoint);
         endpoint.resolves_early = endpoint.resolves_early && inputs.is_reachable(endpoint);
     }
-    for on_host in items
+    for on_host in assignments
         .exposed
         .values_mut()
         .filter_map(|service| service.on_host.as_mut())
@@ -169,7 +169,7 @@ pub fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
             inputs.is_alive(task.node_index) && !inputs.is_withdrawn(task.node_index, &task.task_id)
         });
     }
-    items
+    assignments
 }
 
 /// Hashes a task's id to the first 8 bytes, big-endian, of its SHA-256 (FIPS 180-4). All nodes of all
@@ -184,8 +184,11 @@ pub fn task_hash(task_id: &str) -> u64 {
 }
 
 /// The overlay networks by id. The data plane does not handle other networks.
-pub fn networks(items: &Assignments) -> BTreeMap<&str, &NetworkAssignment> {
-    let networks = items.networks.values().filter(|network| !network.is_node_local());
+pub fn networks(assignments: &Assignments) -> BTreeMap<&str, &NetworkAssignment> {
+    let networks = assignments
+        .networks
+        .values()
+        .filter(|network| !network.is_node_local());
     networks
         .map(|network| (network.network_id.as_str(), network))
         .collect()
@@ -255,7 +258,7 @@ pub fn container_mtu(network: &NetworkAssignment, mtu: u32) -> u32 {
 }
 
 fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
-    let entries = inputs.items.peers.values().filter_map(|peer| {
+    let entries = inputs.assignments.peers.values().filter_map(|peer| {
         // The two nodes' links may have different MTUs, and the smaller one counts.
         let mtu = match peer.mtu {
             0 => inputs.mtu,
@@ -263,7 +266,7 @@ fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
         };
         Some(NodeEntry {
             index: peer.index,
-            underlay: peer_addresses::peer_address(inputs.items, peer)?,
+            underlay: peer_addresses::peer_address(inputs.assignments, peer)?,
             mtu,
             encrypted_mtu: encrypted_mtu(mtu),
             tunnel: inputs
@@ -284,7 +287,7 @@ fn endpoint_entries(
     // task's process starts, and before any manager knows that the task runs.
     let mut entries: BTreeMap<(u32, IpAddr), EndpointEntry> = BTreeMap::new();
     for local in inputs.locals.values() {
-        let plugged = LocalEndpoint {
+        let local_endpoint = LocalEndpoint {
             ifindex: local.ifindex,
             container: local.container,
         };
@@ -293,12 +296,12 @@ fn endpoint_entries(
                 vni: local.vni,
                 address,
                 node: inputs.self_index,
-                local: Some(plugged),
+                local: Some(local_endpoint),
             };
             entries.insert((local.vni, address), entry);
         }
     }
-    let remote = inputs.items.endpoints.values();
+    let remote = inputs.assignments.endpoints.values();
     for endpoint in remote.filter(|endpoint| endpoint.node_index != inputs.self_index) {
         let Some(network) = networks.get(endpoint.network_id.as_str()) else {
             continue;
@@ -318,7 +321,7 @@ fn endpoint_entries(
 fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkAssignment>) -> Vec<ServiceEntry> {
     let mut entries = Vec::new();
     let all = backends(inputs);
-    for service in inputs.items.services.values() {
+    for service in inputs.assignments.services.values() {
         let Some(network) = networks.get(service.network_id.as_str()) else {
             continue;
         };
@@ -331,7 +334,7 @@ fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkAssign
                 backends: backends
                     .iter()
                     .copied()
-                    .filter(|own| own.is_ipv4() == vip.ip().is_ipv4())
+                    .filter(|backend| backend.is_ipv4() == vip.ip().is_ipv4())
                     .collect(),
             }
         }));
@@ -342,7 +345,7 @@ fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkAssign
 /// The addresses of the tasks that can be reached, by the ids of their service and network.
 fn backends<'a>(inputs: &Inputs<'a>) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>> {
     let mut backends: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
-    let endpoints = inputs.items.endpoints.values();
+    let endpoints = inputs.assignments.endpoints.values();
     let is_chosen = inputs.backend_filter();
     for endpoint in endpoints.filter(|endpoint| is_chosen(endpoint)) {
         let key = (endpoint.service_id.as_str(), endpoint.network_id.as_str());
@@ -435,13 +438,13 @@ fn published_tasks(
 }
 
 /// The flags that tell the data plane how to treat packets of the service's ports.
-fn flags(item: &PublishedServiceAssignment) -> u32 {
-    let mode_flags = match item.mode() {
+fn flags(service: &PublishedServiceAssignment) -> u32 {
+    let mode_flags = match service.mode() {
         IngressMode::Mesh | IngressMode::Local => 0,
         IngressMode::Dsr => published::DSR,
     };
     mode_flags
-        | if item.client_affinity {
+        | if service.client_affinity {
             published::BY_CLIENT
         } else {
             0
@@ -450,8 +453,15 @@ fn flags(item: &PublishedServiceAssignment) -> u32 {
 
 /// The metrics port that containers reach on the resolver's address. `None` if metrics are off or use another
 /// address.
-fn metrics_port(items: &Assignments) -> Option<u16> {
-    let listen: SocketAddr = items.swarm.as_ref()?.metrics.as_ref()?.listen.parse().ok()?;
+fn metrics_port(assignments: &Assignments) -> Option<u16> {
+    let listen: SocketAddr = assignments
+        .swarm
+        .as_ref()?
+        .metrics
+        .as_ref()?
+        .listen
+        .parse()
+        .ok()?;
     (listen.ip().is_unspecified() || listen.ip() == RESOLVER).then_some(listen.port())
 }
 

@@ -51,17 +51,23 @@ pub const fn encrypted_mtu(overlay_mtu: u32) -> u32 {
 const VXLAN_OVERHEAD: u32 = 50;
 
 /// Whether this node has anything to encrypt.
-pub fn is_needed(items: &Assignments) -> bool {
-    is_mesh_encrypted(items) || items.networks.values().any(|network| network.encrypted)
+pub fn is_needed(assignments: &Assignments) -> bool {
+    is_mesh_encrypted(assignments) || assignments.networks.values().any(|network| network.encrypted)
 }
 
 /// Whether packets of published ports are encrypted.
-pub fn is_mesh_encrypted(items: &Assignments) -> bool {
-    items.swarm.as_ref().is_some_and(|swarm| swarm.mesh_encrypted)
+pub fn is_mesh_encrypted(assignments: &Assignments) -> bool {
+    assignments
+        .swarm
+        .as_ref()
+        .is_some_and(|swarm| swarm.mesh_encrypted)
 }
 
-fn nodes(items: &Assignments) -> impl Iterator<Item = &PeerAssignment> {
-    items.peers.values().filter(|peer| !peer.tunnel_keys.is_empty())
+fn nodes(assignments: &Assignments) -> impl Iterator<Item = &PeerAssignment> {
+    assignments
+        .peers
+        .values()
+        .filter(|peer| !peer.tunnel_keys.is_empty())
 }
 
 fn keys(peer: &PeerAssignment) -> impl Iterator<Item = (u32, Bytes)> {
@@ -70,11 +76,11 @@ fn keys(peer: &PeerAssignment) -> impl Iterator<Item = (u32, Bytes)> {
 }
 
 /// The peers of this node's devices, by public key. If two nodes claim the same key, that key is left out.
-pub fn peers(items: &Assignments) -> BTreeMap<Bytes, Peer> {
+pub fn peers(assignments: &Assignments) -> BTreeMap<Bytes, Peer> {
     let mut peers = BTreeMap::new();
     let mut duplicates = BTreeSet::new();
-    for node in nodes(items) {
-        let Some(underlay) = peer_addresses::peer_address(items, node) else {
+    for node in nodes(assignments) {
+        let Some(underlay) = peer_addresses::peer_address(assignments, node) else {
             continue;
         };
         for (slot, key) in keys(node) {
@@ -95,7 +101,7 @@ pub fn peers(items: &Assignments) -> BTreeMap<Bytes, Peer> {
 /// are sent to the last one. The last address belongs to the newest key that has a session, so a new key is
 /// used only once it works.
 pub fn tunnel_addresses(
-    items: &Assignments,
+    assignments: &Assignments,
     peers: &BTreeMap<Bytes, Peer>,
     sessions: &BTreeSet<Bytes>,
 ) -> BTreeMap<u32, Vec<Ipv4Addr>> {
@@ -105,17 +111,17 @@ pub fn tunnel_addresses(
         let addresses: Vec<Ipv4Addr> = keys.iter().map(|(slot, _)| address(node.index, *slot)).collect();
         (!addresses.is_empty()).then_some((node.index, addresses))
     };
-    nodes(items).filter_map(node_addresses).collect()
+    nodes(assignments).filter_map(node_addresses).collect()
 }
 
 /// Whether this node has a WireGuard session with every live node. A node without a session has not learned
 /// this node's key yet.
 pub fn has_all_sessions(
-    items: &Assignments,
+    assignments: &Assignments,
     sessions: &BTreeSet<Bytes>,
     is_alive: impl Fn(u32) -> bool,
 ) -> bool {
-    nodes(items)
+    nodes(assignments)
         .filter(|node| is_alive(node.index))
         .all(|node| keys(node).any(|(_, key)| sessions.contains(&key)))
 }
@@ -136,7 +142,7 @@ pub struct TunnelKeyPair {
     pub slot: u32,
     private_key: Bytes,
     /// The Unix time in seconds at which the pair was generated.
-    made_s: u64,
+    created_at_s: u64,
 }
 
 impl TunnelKeyPair {
@@ -150,7 +156,7 @@ impl Keys {
         let pair = TunnelKeyPair {
             slot: 0,
             private_key: *key.bytes(),
-            made_s: now_s,
+            created_at_s: now_s,
         };
         Self {
             pairs: vec![pair],
@@ -167,7 +173,7 @@ impl Keys {
     /// clock) is replaced, too.
     pub fn is_expired(&self, now_s: u64) -> bool {
         self.newest()
-            .is_none_or(|pair| now_s.abs_diff(pair.made_s) >= KEY_LIFETIME_SECS)
+            .is_none_or(|pair| now_s.abs_diff(pair.created_at_s) >= KEY_LIFETIME_SECS)
     }
 
     /// Starts a key rotation. Returns `false` if one is already in progress.
@@ -178,7 +184,7 @@ impl Keys {
         let pair = TunnelKeyPair {
             slot: 1 - (old.slot & 1),
             private_key: *key.bytes(),
-            made_s: now_s,
+            created_at_s: now_s,
         };
         self.pairs.push(pair);
         true
@@ -199,11 +205,11 @@ impl Keys {
         }
         // The old pair can be removed soon, because other nodes switch to the newest key once they have a
         // session with it.
-        let is_over = reached && now_s.abs_diff(self.since_s) >= OLD_KEY_GRACE_SECS;
-        if is_over {
+        let is_finished = reached && now_s.abs_diff(self.since_s) >= OLD_KEY_GRACE_SECS;
+        if is_finished {
             self.pairs.remove(0);
         }
-        is_over
+        is_finished
     }
 
     /// Drops all key pairs except the newest. Call this only while no device exists, because a device may

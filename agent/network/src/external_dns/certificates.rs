@@ -27,8 +27,8 @@ pub struct Certificates(RwLock<CertificateCache>);
 #[derive(Debug, Default)]
 struct CertificateCache {
     /// The node's own certificate, and the PEM text that it was read from.
-    own: Option<(String, Arc<CertifiedKey>)>,
-    items: Vec<CertificateAssignment>,
+    node_certificate: Option<(String, Arc<CertifiedKey>)>,
+    assignments: Vec<CertificateAssignment>,
     gateway: Vec<(Names, Arc<CertifiedKey>)>,
     /// If the client sends no server name (SNI), the certificate is looked up under these names.
     default_names: Vec<String>,
@@ -37,24 +37,24 @@ struct CertificateCache {
 impl Certificates {
     /// Reads the certificates that have changed. Returns an error text if the node's own certificate cannot
     /// be used.
-    pub fn sync(&self, identity: &Identity, items: &Assignments) -> Option<String> {
+    pub fn sync(&self, identity: &Identity, assignments: &Assignments) -> Option<String> {
         let mut cache = self.0.write();
         let cache = &mut *cache;
-        let zones = items.zones.keys();
+        let zones = assignments.zones.keys();
         cache.default_names = zones
             .flat_map(|zone| [format!("{SERVER}.{zone}"), zone.clone()])
             .collect();
-        if !cache.items.iter().eq(items.certificates.values()) {
-            cache.items = items.certificates.values().cloned().collect();
-            let read = cache.items.iter().filter_map(|item| {
-                let names = certificate::read(&item.pem).ok()?.names;
+        if !cache.assignments.iter().eq(assignments.certificates.values()) {
+            cache.assignments = assignments.certificates.values().cloned().collect();
+            let read = cache.assignments.iter().filter_map(|assignment| {
+                let names = certificate::read(&assignment.pem).ok()?.names;
                 // Invalid certificates are skipped here, and the gateway reports them.
-                Some((names, certified_key(&item.pem, &item.pem).ok()?))
+                Some((names, certified_key(&assignment.pem, &assignment.pem).ok()?))
             });
             cache.gateway = read.collect();
         }
         if cache
-            .own
+            .node_certificate
             .as_ref()
             .is_some_and(|(pem, _)| *pem == identity.cert_pem)
         {
@@ -62,7 +62,7 @@ impl Certificates {
         }
         match certified_key(identity.cert_pem.as_bytes(), identity.key_pem.as_bytes()) {
             Ok(key) => {
-                cache.own = Some((identity.cert_pem.clone(), key));
+                cache.node_certificate = Some((identity.cert_pem.clone(), key));
                 None
             }
             Err(error) => Some(format!(
@@ -98,8 +98,8 @@ impl CertificateCache {
             Some(name) => for_name(name),
             None => self.default_names.iter().find_map(|name| for_name(name)),
         };
-        let own = || self.own.as_ref().map(|(_, key)| key);
-        found.map(|(_, key)| key).or_else(own).cloned()
+        let node_certificate = || self.node_certificate.as_ref().map(|(_, key)| key);
+        found.map(|(_, key)| key).or_else(node_certificate).cloned()
     }
 }
 

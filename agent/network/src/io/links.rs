@@ -287,11 +287,11 @@ impl Links {
     ///
     /// # Errors
     /// When the kernel refuses a route.
-    pub async fn route_aliases(&self, bridge: Ipv4Net, host: u32) -> Result<(), LinkError> {
+    pub async fn route_aliases(&self, bridge: Ipv4Net, host_ifindex: u32) -> Result<(), LinkError> {
         for prefix in alias_routes(bridge) {
             let route = RouteMessageBuilder::<Ipv4Addr>::new()
                 .destination_prefix(prefix.addr(), prefix.prefix_len())
-                .output_interface(host)
+                .output_interface(host_ifindex)
                 .gateway(MESH_ADDRESS)
                 .pref_source(bridge.addr())
                 .protocol(RouteProtocol::Other(ROUTE_PROTOCOL));

@@ -49,7 +49,11 @@ fn raise_file_limit() -> u64 {
 
 impl PortGuards {
     /// Reserves `ports` and releases all others. `local_addresses` lists the node's addresses. Returns the error for each port that could not be bound, usually because another process uses it. The next call tries these ports again.
-    pub fn reserve(&mut self, ports: &BTreeSet<Port>, own: &[IpAddr]) -> BTreeMap<Port, std::io::Error> {
+    pub fn reserve(
+        &mut self,
+        ports: &BTreeSet<Port>,
+        local_addresses: &[IpAddr],
+    ) -> BTreeMap<Port, std::io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
         let mut open = self
@@ -61,7 +65,7 @@ impl PortGuards {
             if self.sockets.contains_key(&port) {
                 continue;
             }
-            match bind_all(port, own) {
+            match bind_all(port, local_addresses) {
                 Ok(mut sockets) => {
                     if open >= self.max_open {
                         sockets.clear();
@@ -79,11 +83,12 @@ impl PortGuards {
 }
 
 /// Binds the port on all addresses with one socket. Port 53 is instead bound on each of `local_addresses`, because a wildcard address would clash with the node's DNS on the resolver's address, and often with a stub resolver on the loopback.
-fn bind_all(port: Port, own: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
+fn bind_all(port: Port, local_addresses: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);
     }
-    own.iter()
+    local_addresses
+        .iter()
         .filter(|address| address.is_ipv4())
         .map(|&address| bind(port, address))
         .collect()

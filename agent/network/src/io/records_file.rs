@@ -94,8 +94,8 @@ impl RecordsFile {
 /// The part of the records that outlives a reboot.
 fn persistent_part(records: &DriverRecords) -> DriverRecords {
     DriverRecords {
-        twins: records.twins.clone(),
-        parts: records.parts.clone(),
+        local_networks: records.local_networks.clone(),
+        external_networks: records.external_networks.clone(),
         ..DriverRecords::default()
     }
 }
@@ -121,7 +121,7 @@ mod tests {
     /// Records with this many networks.
     fn records(count: u32) -> DriverRecords {
         DriverRecords {
-            parts: (0..count)
+            external_networks: (0..count)
                 .map(|number| (number.to_string(), String::new()))
                 .collect(),
             ..DriverRecords::default()

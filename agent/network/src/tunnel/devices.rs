@@ -125,13 +125,14 @@ impl Devices {
                 status => status.map(Some).map_err(TunnelError::Kernel),
             },
             Backend::Userspace {
-                last_response: heard, ..
+                last_response: responded_at,
+                ..
             } => match control::get(&socket_path(&context.run_dir, slot)).await {
                 Ok(status) => {
-                    *heard = Instant::now();
+                    *responded_at = Instant::now();
                     Ok(Some(status))
                 }
-                Err(error) if is_gone(&error) || heard.elapsed() > UNRESPONSIVE_TIMEOUT => Ok(None),
+                Err(error) if is_gone(&error) || responded_at.elapsed() > UNRESPONSIVE_TIMEOUT => Ok(None),
                 Err(error) => Err(TunnelError::Control(error)),
             },
         }
@@ -173,11 +174,11 @@ impl Devices {
                 status.map_err(TunnelError::Kernel)
             }
             Backend::Userspace {
-                last_response: heard,
+                last_response: responded_at,
                 died,
             } => {
                 let status = start_process(context, slot, deadline, died.clone()).await?;
-                *heard = Instant::now();
+                *responded_at = Instant::now();
                 Ok(status)
             }
         }

@@ -9,11 +9,11 @@ use crate::core::condition::{Component, Condition};
 ///
 /// A full disk or a stopped Engine does not withdraw the routes, because the node still forwards connections to other nodes.
 pub fn reason_to_withdraw(
-    items: &Assignments,
+    assignments: &Assignments,
     condition: &Condition,
     is_isolated: bool,
 ) -> Option<&'static str> {
-    let swarm = items.swarm.as_ref()?;
+    let swarm = assignments.swarm.as_ref()?;
     if swarm.is_drained {
         return Some("the node is drained");
     }
@@ -24,7 +24,7 @@ pub fn reason_to_withdraw(
     {
         return Some("the node's network is down");
     }
-    let peers = items
+    let peers = assignments
         .peers
         .values()
         .filter(|peer| peer.ready && peer.index != swarm.self_index);

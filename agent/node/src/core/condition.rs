@@ -133,8 +133,8 @@ impl Condition {
                 .problems
                 .keys()
                 .any(|component| component.blocks_scheduling()),
-            reach: self.unreachable_nodes.as_ref().map(|cut| Reachability {
-                unreachable: cut.iter().copied().collect(),
+            reach: self.unreachable_nodes.as_ref().map(|nodes| Reachability {
+                unreachable: nodes.iter().copied().collect(),
             }),
             ..fixed.clone()
         }

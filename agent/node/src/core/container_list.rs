@@ -6,8 +6,8 @@
 use skep_docker::core::container::{Container, Phase};
 
 /// Whether the list entry differs from the cached state, so that the container must be inspected.
-pub fn needs_inspection(known: Option<&Container>, row: &Container) -> bool {
-    match (known.map(|known| (&known.phase, known.health)), &row.phase) {
+pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
+    match (cached.map(|cached| (&cached.phase, cached.health)), &row.phase) {
         (Some((Phase::Created, _)), Phase::Created) => false,
         // The row of an exited container has no health.
         (Some((Phase::Exited { .. }, _)), Phase::Exited { .. }) => false,
@@ -18,20 +18,20 @@ pub fn needs_inspection(known: Option<&Container>, row: &Container) -> bool {
 }
 
 /// The state of a container that is listed but cannot be inspected.
-pub fn without_inspection(known: Option<&Container>, row: Container) -> Container {
-    let Some(known) = known else { return row };
-    match (&known.phase, &row.phase) {
+pub fn without_inspection(cached: Option<&Container>, row: Container) -> Container {
+    let Some(cached) = cached else { return row };
+    match (&cached.phase, &row.phase) {
         // A container's exit event arrives before the list shows the exit.
-        (Phase::Exited { .. }, _) => known.clone(),
+        (Phase::Exited { .. }, _) => cached.clone(),
         (Phase::Running { .. }, Phase::Running { .. }) => Container {
-            phase: known.phase.clone(),
+            phase: cached.phase.clone(),
             ..row
         },
         (Phase::Running { .. }, Phase::Exited { .. }) => Container {
-            health: known.health,
+            health: cached.health,
             ..row
         },
-        (Phase::Running { .. }, Phase::Created) => known.clone(),
+        (Phase::Running { .. }, Phase::Created) => cached.clone(),
         (Phase::Created, _) => row,
     }
 }

@@ -16,8 +16,13 @@ ff02::2\tip6-allrouters
 ";
 
 /// The addresses for the task's host name. Returns `None` if Docker's own file is correct, because the task is either not on the ingress network or on no other network.
-pub fn own_addresses(task: &TaskAssignment, items: &Assignments) -> Option<Vec<IpAddr>> {
-    let is_ingress = |id: &String| items.networks.get(id).is_some_and(|network| network.ingress);
+pub fn hostname_addresses(task: &TaskAssignment, assignments: &Assignments) -> Option<Vec<IpAddr>> {
+    let is_ingress = |id: &String| {
+        assignments
+            .networks
+            .get(id)
+            .is_some_and(|network| network.ingress)
+    };
     let others = task
         .networks
         .iter()
@@ -37,9 +42,9 @@ pub fn own_addresses(task: &TaskAssignment, items: &Assignments) -> Option<Vec<I
 pub fn hosts_file(extra_hosts: &[String], hostname: &str, addresses: &[IpAddr]) -> String {
     let mut text = STANDARD_LINES.to_string();
     for entry in extra_hosts {
-        let mut words = entry.split_whitespace();
-        let Some(address) = words.next() else { continue };
-        text.extend(words.map(|name| format!("{address}\t{name}\n")));
+        let mut fields = entry.split_whitespace();
+        let Some(address) = fields.next() else { continue };
+        text.extend(fields.map(|name| format!("{address}\t{name}\n")));
     }
     let names = match hostname.split_once('.') {
         Some((short, _)) => format!("{hostname} {short}"),

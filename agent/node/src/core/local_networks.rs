@@ -24,18 +24,21 @@ pub fn local_networks(routes: &[Ipv4Net]) -> Vec<String> {
 }
 
 /// Finds swarm networks with containers on this node whose subnets overlap the node's own networks.
-pub fn overlaps(items: &Assignments, local: &[String]) -> Vec<Finding> {
+pub fn overlaps(assignments: &Assignments, local: &[String]) -> Vec<Finding> {
     let local: Vec<IpNet> = local
         .iter()
         .filter_map(|text| text.parse().ok())
         .filter(is_narrow_route)
         .collect();
-    let networks = items.networks.values().filter(|network| !network.is_node_local());
+    let networks = assignments
+        .networks
+        .values()
+        .filter(|network| !network.is_node_local());
     let subnets = networks.flat_map(|network| network.ipam.iter().map(move |ipam| (network, &ipam.subnet)));
     let findings = subnets.filter_map(|(network, subnet)| {
         let subnet: IpNet = subnet.parse().ok()?;
-        let own = local.iter().find(|own| overlap(own, &subnet))?;
-        let text = overlap_warning(own, &subnet, &network.name);
+        let host_network = local.iter().find(|host_network| overlap(host_network, &subnet))?;
+        let text = overlap_warning(host_network, &subnet, &network.name);
         let (text, remedy) = text.rsplit_once(": ")?;
         Some(Finding::warning(
             "overlap",

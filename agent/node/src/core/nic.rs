@@ -15,7 +15,7 @@ pub struct Nic {
     /// Empty if the NIC has no hardware address, as with a VPN.
     pub mac: Vec<u8>,
     /// The NIC's other addresses. They do not count as a replacement.
-    pub beside: Vec<IpAddr>,
+    pub other_addresses: Vec<IpAddr>,
 }
 
 /// Maps each address of this node to the NIC that has it, or had it last.
@@ -37,7 +37,7 @@ impl Nic {
         Nic {
             name: link.name.clone(),
             mac: link.mac.clone(),
-            beside: others.copied().collect(),
+            other_addresses: others.copied().collect(),
         }
     }
 
@@ -48,11 +48,11 @@ impl Nic {
     }
 }
 
-pub fn detect_change(address: IpAddr, known: &NicsByAddress, snapshot: &Snapshot) -> AddressChange {
+pub fn detect_change(address: IpAddr, recorded: &NicsByAddress, snapshot: &Snapshot) -> AddressChange {
     if let Some(link) = snapshot.by_address(address) {
         return AddressChange::Unchanged(Nic::from_link(link, address));
     }
-    let Some(nic) = known.get(&address) else {
+    let Some(nic) = recorded.get(&address) else {
         return AddressChange::Gone;
     };
     let links = snapshot
@@ -65,7 +65,7 @@ pub fn detect_change(address: IpAddr, known: &NicsByAddress, snapshot: &Snapshot
             IpAddr::V4(v4) => !v4.is_link_local(),
             IpAddr::V6(v6) => !v6.is_unicast_link_local(),
         };
-        is_useful && next.is_ipv4() == address.is_ipv4() && !nic.beside.contains(next)
+        is_useful && next.is_ipv4() == address.is_ipv4() && !nic.other_addresses.contains(next)
     });
     match (next.next(), next.next()) {
         (Some(next), None) => AddressChange::Replaced(*next),
@@ -75,19 +75,19 @@ pub fn detect_change(address: IpAddr, known: &NicsByAddress, snapshot: &Snapshot
 
 /// Returns the NICs to record for this node's addresses, and whether any address has been replaced. For `settled` addresses, the NIC's list of other addresses is not updated. An address that was added later may be the replacement, because some hosts have both the old and the new address for a while.
 pub fn update_nics(
-    own: &BTreeSet<IpAddr>,
+    addresses: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,
-    known: &NicsByAddress,
+    recorded: &NicsByAddress,
     snapshot: &Snapshot,
 ) -> (NicsByAddress, bool) {
     let mut nics = NicsByAddress::new();
     let mut has_moved = false;
-    for &address in own {
-        let before = known.get(&address).cloned();
-        let nic = match detect_change(address, known, snapshot) {
-            AddressChange::Unchanged(now) => {
-                let settled = before.filter(|before| settled.contains(&address) && before.is_same(&now));
-                Some(settled.unwrap_or(now))
+    for &address in addresses {
+        let before = recorded.get(&address).cloned();
+        let nic = match detect_change(address, recorded, snapshot) {
+            AddressChange::Unchanged(current) => {
+                let settled = before.filter(|before| settled.contains(&address) && before.is_same(&current));
+                Some(settled.unwrap_or(current))
             }
             AddressChange::Replaced(_) => {
                 has_moved = true;

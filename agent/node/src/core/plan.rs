@@ -113,27 +113,27 @@ pub struct Plan {
 
 impl Plan {
     fn schedule_wakeup(&mut self, at: Millis) {
-        self.wake_at = Some(self.wake_at.map_or(at, |now| now.min(at)));
+        self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
     }
 }
 
 impl Observed {
     /// Records when tasks were withdrawn, and drops entries that are no longer needed. Call before [`plan`].
     pub fn sync_with_desired(&mut self, desired: &DesiredState, now: Millis) {
-        let tasks = &desired.items.tasks;
+        let tasks = &desired.assignments.tasks;
         for (id, task) in tasks {
             if task.should_stop() {
                 self.withdrawn.entry(id.clone()).or_insert(now);
             }
         }
         let present: BTreeSet<&str> = self.containers.values().map(|c| c.task_id.as_str()).collect();
-        let known = |id: &String| tasks.contains_key(id) || present.contains(id.as_str());
+        let exists = |id: &String| tasks.contains_key(id) || present.contains(id.as_str());
         self.statuses.retain(|id, _| tasks.contains_key(id));
-        self.withdrawn.retain(|id, _| known(id));
-        self.drained.retain(known);
-        self.listening.retain(known);
-        self.connected.retain(|id, _| known(id));
-        self.retry_at.retain(|id, _| known(id));
+        self.withdrawn.retain(|id, _| exists(id));
+        self.drained.retain(exists);
+        self.listening.retain(exists);
+        self.connected.retain(|id, _| exists(id));
+        self.retry_at.retain(|id, _| exists(id));
     }
 
     /// Records that a container ended. Returns false if the container must be inspected instead. That applies
@@ -167,7 +167,7 @@ impl Observed {
 /// Plans the next action for each task. `wall` is the time that reports carry.
 pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Timestamp) -> Plan {
     let mut plan = Plan::default();
-    let tasks = &desired.items.tasks;
+    let tasks = &desired.assignments.tasks;
     let mut by_task: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
     for container in observed.containers.values() {
         by_task.entry(&container.task_id).or_default().push(container);
@@ -175,7 +175,7 @@ pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Time
     // Containers of unassigned tasks are handled first, because they may hold resources that new containers need.
     for (id, containers) in by_task.iter().filter(|(id, _)| !tasks.contains_key(**id)) {
         if desired.complete && can_act(observed, id, now, &mut plan) {
-            let next = if desired.items.ended.contains_key(*id) {
+            let next = if desired.assignments.ended.contains_key(*id) {
                 stop_running_container(id, containers)
             } else {
                 next_removal_step(id, containers)

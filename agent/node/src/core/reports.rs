@@ -14,12 +14,12 @@ impl SentStatuses {
     /// Returns the reports that the managers do not have yet, and marks them as sent.
     pub fn take_due(
         &mut self,
-        items: &Assignments,
+        assignments: &Assignments,
         statuses: &BTreeMap<String, TaskStatus>,
     ) -> Vec<TaskReport> {
-        self.0.retain(|id, _| items.tasks.contains_key(id));
+        self.0.retain(|id, _| assignments.tasks.contains_key(id));
         let mut reports = Vec::new();
-        for (id, task) in &items.tasks {
+        for (id, task) in &assignments.tasks {
             let Some(status) = statuses.get(id) else { continue };
             if needs_report(status, task.observed_state, self.0.get(id)) {
                 self.0.insert(id.clone(), status.clone());
@@ -33,17 +33,18 @@ impl SentStatuses {
     }
 
     /// Forgets the reports that the assignments do not reflect yet, so that they are sent again.
-    pub fn forget_unconfirmed(&mut self, items: &Assignments) {
-        let observed = |id: &String| items.tasks.get(id).map(|task| task.observed_state);
+    pub fn forget_unconfirmed(&mut self, assignments: &Assignments) {
+        let observed = |id: &String| assignments.tasks.get(id).map(|task| task.observed_state);
         self.0.retain(|id, sent| observed(id) >= Some(sent.state));
     }
 }
 
 fn needs_report(status: &TaskStatus, observed_state: i32, sent: Option<&TaskStatus>) -> bool {
-    let known = sent.map_or(0, |sent| sent.state).max(observed_state);
+    let reported_state = sent.map_or(0, |sent| sent.state).max(observed_state);
     let is_stuck = status.state < TaskState::Running as i32 && !status.err.is_empty();
     let is_sent = sent.is_some_and(|sent| (sent.unhealthy, &sent.err) == (status.unhealthy, &status.err));
-    status.state > known || (status.state == known && (is_stuck || status.unhealthy) && !is_sent)
+    status.state > reported_state
+        || (status.state == reported_state && (is_stuck || status.unhealthy) && !is_sent)
 }
 
 #[cfg(test)]

@@ -52,35 +52,35 @@ pub enum Step {
 ///
 /// A node that was a manager before its restart starts that manager first, because the others may be waiting
 /// for its vote.
-pub fn next_step(own: &RoleState, assigned: Option<&SwarmAssignment>) -> Step {
-    if own.needs_restart {
+pub fn next_step(current: &RoleState, assigned: Option<&SwarmAssignment>) -> Step {
+    if current.needs_restart {
         return Step::Restart;
     }
-    if let Some(id) = own.stored_raft_id.filter(|_| !own.has_start_failed) {
+    if let Some(id) = current.stored_raft_id.filter(|_| !current.has_start_failed) {
         return Step::Start(id);
     }
     let raft_id = assigned.map(|assigned| assigned.raft_id);
-    let other_role = raft_id.is_some_and(|id| id != own.cert_raft_id);
-    let other_roots = assigned.is_some_and(|assigned| assigned.trust_digest != own.trust_digest);
-    if other_role || other_roots || own.is_renewal_due {
+    let other_role = raft_id.is_some_and(|id| id != current.cert_raft_id);
+    let other_roots = assigned.is_some_and(|assigned| assigned.trust_digest != current.trust_digest);
+    if other_role || other_roots || current.is_renewal_due {
         return Step::Renew;
     }
-    match (raft_id, own.raft_id.or(own.stored_raft_id)) {
+    match (raft_id, current.raft_id.or(current.stored_raft_id)) {
         (Some(0), Some(_)) => Step::Stop,
         // The running manager is left over from an earlier promotion.
         (Some(id), Some(running)) if id != running => Step::Stop,
         (Some(id), None) if id != 0 => Step::Start(id),
-        (_, Some(id)) if own.stored_raft_id.is_some() => Step::Start(id),
-        (_, Some(_)) if !own.is_raft_member => Step::JoinRaft,
+        (_, Some(id)) if current.stored_raft_id.is_some() => Step::Start(id),
+        (_, Some(_)) if !current.is_raft_member => Step::JoinRaft,
         _ => Step::Idle,
     }
 }
 
 /// How long a certificate is used before it is renewed: 50 to 80 % of its lifetime, chosen by `jitter` (0 to
 /// 1).
-pub fn renewal_delay(names: &CertClaims, jitter: f64) -> Duration {
-    let life = u64::try_from(names.not_after.saturating_sub(names.issued)).unwrap_or(0);
-    Duration::from_secs(life).mul_f64(0.5 + 0.3 * jitter.clamp(0.0, 1.0))
+pub fn renewal_delay(claims: &CertClaims, jitter: f64) -> Duration {
+    let lifetime = u64::try_from(claims.not_after.saturating_sub(claims.issued)).unwrap_or(0);
+    Duration::from_secs(lifetime).mul_f64(0.5 + 0.3 * jitter.clamp(0.0, 1.0))
 }
 
 /// Whether `new` may replace `old`. A valid certificate is never replaced by one that has expired by this

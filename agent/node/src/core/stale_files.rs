@@ -16,7 +16,7 @@ pub fn stale_tasks(
     desired: &DesiredState,
     observed: &Observed,
 ) -> Vec<String> {
-    let tasks = &desired.items.tasks;
+    let tasks = &desired.assignments.tasks;
     let is_needed = |id: &String| {
         let phases = || {
             let containers = observed.containers.values().filter(|c| c.task_id == *id);
@@ -59,7 +59,7 @@ mod tests {
             });
         }
         let desired = DesiredState {
-            items: Arc::new(items),
+            assignments: Arc::new(items),
             complete,
             ..DesiredState::default()
         };

@@ -57,9 +57,9 @@ impl Daemon {
         let Ok(snapshot) = self.context.driver.links().snapshot().await else {
             return false;
         };
-        let own = addresses(&channels.address, &channels.data_path_address, channels.nat);
-        let has_moved = record_interfaces(&self.context, &own, seen, &snapshot);
-        seen.extend(own);
+        let local_addresses = addresses(&channels.address, &channels.data_path_address, channels.nat);
+        let has_moved = record_interfaces(&self.context, &local_addresses, seen, &snapshot);
+        seen.extend(local_addresses);
         has_moved
     }
 

@@ -66,18 +66,19 @@ impl NodeDaemon for Daemon {
         drop(self.lock_member().await);
     }
 
-    async fn wait_manager_change(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
+    async fn wait_manager_change(&self, current: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
         let mut state = self.state.subscribe();
         loop {
             let mut managers = match &*state.borrow_and_update() {
                 State::Member(channels) => channels.manager.subscribe(),
                 _ => watch::Sender::new(None).subscribe(),
             };
-            let is_other =
-                |now: &Option<Arc<Manager>>| now.as_ref().map(Arc::as_ptr) != known.map(Arc::as_ptr);
+            let is_other = |candidate: &Option<Arc<Manager>>| {
+                candidate.as_ref().map(Arc::as_ptr) != current.map(Arc::as_ptr)
+            };
             let other = async {
-                let now = managers.wait_for(is_other).await;
-                now.ok().map(|now| now.clone())
+                let candidate = managers.wait_for(is_other).await;
+                candidate.ok().map(|candidate| candidate.clone())
             };
             tokio::select! {
                 // Outside of a swarm the channel is closed, and only a new state ends the wait.
@@ -132,7 +133,7 @@ impl NodeDaemon for Daemon {
 
     fn assignments(&self) -> Arc<Assignments> {
         self.channels()
-            .map(|channels| channels.desired.borrow().items.clone())
+            .map(|channels| channels.desired.borrow().assignments.clone())
             .unwrap_or_default()
     }
 
@@ -151,10 +152,10 @@ impl NodeDaemon for Daemon {
 
     fn local_network_ids(&self) -> Arc<BTreeMap<String, String>> {
         // The driver knows the local networks before the overlay is up.
-        let twins = self
+        let ids = self
             .channels()
             .map(|_| self.context.driver.local_networks().borrow().clone());
-        twins.unwrap_or_default()
+        ids.unwrap_or_default()
     }
 
     async fn attach(
@@ -168,7 +169,7 @@ impl NodeDaemon for Daemon {
     }
 
     async fn confirm_attachment(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
-        attach::attached(&self.member_channels()?, attachment_id, container_id).await
+        attach::confirm_attachment(&self.member_channels()?, attachment_id, container_id).await
     }
 
     async fn detach(&self, attachment_id: &str) -> Result<(), ApiError> {

@@ -51,10 +51,10 @@ pub async fn attach(
             .map_err(|e| from_client_error(&e))?,
     };
     match prepare_network(channels, &id).await {
-        Ok((addresses, item, engine_network_id)) => Ok(GrantedAttachment {
+        Ok((addresses, assignment, engine_network_id)) => Ok(GrantedAttachment {
             attachment_id: id,
             addresses,
-            network: item,
+            network: assignment,
             engine_network_id,
         }),
         Err(failure) => {
@@ -72,23 +72,23 @@ async fn prepare_network(
     channels: &MemberChannels,
     id: &str,
 ) -> Result<(Addresses, NetworkAssignment, String), ApiError> {
-    let known = channels.wait_for(&channels.desired, |desired| {
-        desired.items.attachments.contains_key(id)
+    let propagated = channels.wait_for(&channels.desired, |desired| {
+        desired.assignments.attachments.contains_key(id)
     });
-    let known = tokio::time::timeout(PROPAGATION_TIMEOUT, known)
+    let propagated = tokio::time::timeout(PROPAGATION_TIMEOUT, propagated)
         .await
         .ok()
         .flatten();
-    let desired = known.ok_or_else(|| {
+    let desired = propagated.ok_or_else(|| {
         error(
             503,
             "the managers did not tell this node of the new address in time",
         )
     })?;
-    let attachment = desired.items.attachments.get(id);
+    let attachment = desired.assignments.attachments.get(id);
     let attachment = attachment.ok_or_else(|| error(500, "the reservation is gone"))?;
-    let item = desired
-        .items
+    let assignment = desired
+        .assignments
         .networks
         .get(&attachment.network.network_id)
         .ok_or_else(|| {
@@ -106,10 +106,14 @@ async fn prepare_network(
         return Err(error(503, "the data plane of this node does not follow"));
     }
     let engine_id = network
-        .ensure_local_network(item)
+        .ensure_local_network(assignment)
         .await
         .map_err(|e| error(500, chain(&e)))?;
-    Ok((addresses(&attachment.network.addresses), item.clone(), engine_id))
+    Ok((
+        addresses(&attachment.network.addresses),
+        assignment.clone(),
+        engine_id,
+    ))
 }
 
 /// Waits for the network, which is still starting right after an init or a join. Returns an error at once if
@@ -139,7 +143,11 @@ fn addresses(given: &[Address]) -> Addresses {
     }
 }
 
-pub async fn attached(channels: &MemberChannels, id: &str, container_id: &str) -> Result<(), ApiError> {
+pub async fn confirm_attachment(
+    channels: &MemberChannels,
+    id: &str,
+    container_id: &str,
+) -> Result<(), ApiError> {
     update(channels, id, Some(container_id.to_string())).await
 }
 
@@ -169,7 +177,7 @@ async fn update(channels: &MemberChannels, id: &str, container_id: Option<String
             .map_err(|e| from_client_error(&e))?,
     };
     let propagated = channels.wait_for(&channels.desired, |desired| {
-        let attachment = desired.items.attachments.get(id);
+        let attachment = desired.assignments.attachments.get(id);
         attachment.is_none_or(|attachment| Some(&attachment.container_id) == container_id.as_ref())
     });
     if tokio::time::timeout(PROPAGATION_TIMEOUT, propagated)

@@ -27,11 +27,11 @@ pub(super) fn start_degraded(daemon: &Daemon, failure: &RunError, slot: &mut Opt
     }
     tracing::error!(error = text, "what this node stored of its swarm");
     // The leftovers of an interrupted init, join or leave are not a membership.
-    let rest = match failure {
+    let salvaged = match failure {
         RunError::Unfinished { .. } => None,
         _ => salvage_membership(daemon),
     };
-    let channels = rest.map(|start| {
+    let channels = salvaged.map(|start| {
         let member = Member::start(&daemon.context, start);
         let channels = member.channels().clone();
         *slot = Some(member);
@@ -43,7 +43,7 @@ pub(super) fn start_degraded(daemon: &Daemon, failure: &RunError, slot: &mut Opt
 fn salvage_membership(daemon: &Daemon) -> Option<StartParams> {
     let state_dir = &daemon.context.state_dir;
     let desired = AssignmentCache::new(state_dir).load_any()?;
-    let swarm = desired.items.swarm.as_ref()?.clone();
+    let swarm = desired.assignments.swarm.as_ref()?.clone();
     let identity = Identity::load(state_dir, None).ok().flatten();
     let address = desired.underlay_of(&desired.node_id)?.to_string();
     Some(StartParams {

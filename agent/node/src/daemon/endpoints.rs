@@ -74,7 +74,7 @@ pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
         "gateway/certificates" => json!(gateway_certificates(daemon)),
         "gateway/stats" => json!(gateway_stats(daemon)),
         "metrics" => {
-            json!(daemon.channels().map(|channels| metrics::shown(
+            json!(daemon.channels().map(|channels| metrics::status(
                 &channels.node_context(),
                 channels.problem(Component::Metrics)
             )))
@@ -159,13 +159,13 @@ fn tunnel(daemon: &Daemon) -> Tunnel {
     let state = network
         .map(|network| network.tunnel().borrow().clone())
         .unwrap_or_default();
-    let items = channels.desired.borrow().items.clone();
-    let peers = items.peers.values().filter_map(|peer| {
-        let way = state.addresses.get(&peer.index)?.last()?;
+    let assignments = channels.desired.borrow().assignments.clone();
+    let peers = assignments.peers.values().filter_map(|peer| {
+        let tunnel_address = state.addresses.get(&peer.index)?.last()?;
         Some(TunnelPeer {
             hostname: peer.hostname.clone(),
             address: peer.underlay.clone(),
-            tunnel: *way,
+            tunnel: *tunnel_address,
         })
     });
     let keys = state.keys.iter().map(|key| STANDARD.encode(&key.public_key));
@@ -188,7 +188,7 @@ async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<
         &name,
         &disks(&daemon.context.host_context()).await,
     );
-    found.extend(disk.map(|fault| fault.finding));
+    found.extend(disk.map(|issue| issue.finding));
     // The state of a manager that has stopped is out of date.
     let manager = channels
         .manager()
@@ -256,7 +256,7 @@ pub async fn status(daemon: &Daemon) -> Status {
 
 fn hostname(channels: &MemberChannels) -> Option<String> {
     let desired = channels.desired.borrow();
-    Some(desired.items.peers.get(&channels.node_id)?.hostname.clone())
+    Some(desired.assignments.peers.get(&channels.node_id)?.hostname.clone())
 }
 
 fn member_status(channels: &MemberChannels) -> MemberStatus {
@@ -278,7 +278,7 @@ fn member_status(channels: &MemberChannels) -> MemberStatus {
         .into_iter()
         .filter(|finding| finding.id != "clock");
     problems.extend(findings.map(|finding| finding.to_line()));
-    let peers = desired.items.peers.values().map(|peer| PeerSummary {
+    let peers = desired.assignments.peers.values().map(|peer| PeerSummary {
         id: peer.node_id.clone(),
         hostname: peer.hostname.clone(),
         address: peer.underlay.clone(),
@@ -286,7 +286,7 @@ fn member_status(channels: &MemberChannels) -> MemberStatus {
         ready: peer.ready,
     });
     let is_manager = manager.is_some() || role.is_starting;
-    let swarm = desired.items.swarm.as_ref();
+    let swarm = desired.assignments.swarm.as_ref();
     MemberStatus {
         role: if is_manager { "manager" } else { "worker" }.to_string(),
         role_error: role.error,
@@ -301,7 +301,7 @@ fn member_status(channels: &MemberChannels) -> MemberStatus {
         clock: swarm.and_then(|swarm| clock_skew::format_skew(swarm.clock_ahead_s)),
         leader: leader.as_ref().map(|leader| leader.address.clone()),
         leader_name: leader
-            .and_then(|leader| Some(desired.items.peers.get(&leader.node_id)?.hostname.clone())),
+            .and_then(|leader| Some(desired.assignments.peers.get(&leader.node_id)?.hostname.clone())),
         session: SessionStatus {
             manager: session.manager,
             error: session.last_error,
@@ -313,7 +313,7 @@ fn member_status(channels: &MemberChannels) -> MemberStatus {
         assignments: AssignmentStatus {
             index: desired.index,
             complete: desired.complete,
-            items: desired.items.len(),
+            items: desired.assignments.len(),
         },
         network: NetworkStatus {
             applied: network.as_ref().map(|n| *n.applied().borrow()),
@@ -348,16 +348,16 @@ fn tasks(channels: &MemberChannels) -> Vec<TaskSummary> {
             error: reported.map(|s| s.err.clone()).unwrap_or_default(),
         }
     };
-    desired.items.tasks.values().map(row).collect()
+    desired.assignments.tasks.values().map(row).collect()
 }
 
 pub fn ingress(daemon: &Daemon) -> IngressStatus {
     let Some(channels) = daemon.channels() else {
         return IngressStatus::default();
     };
-    let items = channels.desired.borrow().items.clone();
+    let assignments = channels.desired.borrow().assignments.clone();
     let network = channels.network();
-    let (local_ingress, held) = network
+    let (local_ingress, lease_status) = network
         .map(|network| {
             (
                 network.local_ingress(),
@@ -366,7 +366,7 @@ pub fn ingress(daemon: &Daemon) -> IngressStatus {
         })
         .unwrap_or_default();
     IngressStatus {
-        addresses: status_rows(&items, &local_ingress.placements, &held),
+        addresses: status_rows(&assignments, &local_ingress.placements, &lease_status),
     }
 }
 
@@ -375,7 +375,7 @@ async fn alerts(daemon: &Daemon) -> Fallible<alerts::core::status::AlertStatus> 
         return Fallible::error(NO_MANAGER);
     };
     match alerts::list(&manager, daemon.context.clock.now_s()).await {
-        Ok(shown) => Fallible::Ok(shown),
+        Ok(status) => Fallible::Ok(status),
         Err(error) => Fallible::error(chain(&error)),
     }
 }

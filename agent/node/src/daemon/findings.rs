@@ -101,11 +101,11 @@ fn member_findings(channels: &MemberChannels) -> Vec<Finding> {
         };
         error("network", format!("{NOT_UP}: {network_error}"), remedy);
     }
-    let is_stranded = channels
+    let is_waiting_for_disk = channels
         .manager()
         .is_some_and(|manager| manager.is_waiting_for_disk());
     if let Some(storage) = channels.problem(Component::Storage) {
-        let text = match is_stranded {
+        let text = match is_waiting_for_disk {
             true => format!("{storage}, so the manager of this node has stopped"),
             false => storage,
         };
@@ -115,7 +115,7 @@ fn member_findings(channels: &MemberChannels) -> Vec<Finding> {
             "make room on that disk, or mount it writable. Until then, this node gets no new tasks, and its manager may stop; both go on \
              by themselves",
         );
-    } else if is_stranded {
+    } else if is_waiting_for_disk {
         error(
             "storage",
             "the manager of this node has stopped, because its disk took no writes".to_string(),
@@ -211,11 +211,11 @@ pub fn agent_report(daemon: &Daemon) -> AgentReport {
 /// Returns `None` until the managers have sent this node's swarm assignment.
 fn member_info(channels: &MemberChannels) -> Option<MemberInfo> {
     let desired = channels.desired.borrow().clone();
-    desired.items.swarm.as_ref()?;
-    let peers = desired.items.peers.values();
+    desired.assignments.swarm.as_ref()?;
+    let peers = desired.assignments.peers.values();
     let others = peers.filter(|peer| peer.node_id != channels.node_id && peer.ready);
-    let is_encrypted = tunnel::is_needed(&desired.items);
-    let published = &desired.items.published;
+    let is_encrypted = tunnel::is_needed(&desired.assignments);
+    let published = &desired.assignments.published;
     let ipv4 = |address| match address {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
@@ -225,9 +225,9 @@ fn member_info(channels: &MemberChannels) -> Option<MemberInfo> {
         address: local_address(channels.nat, advertised),
         is_manager: channels.manager().is_some(),
         peers: others
-            .filter_map(|peer| ipv4(peer_addresses::peer_address(&desired.items, peer)?))
+            .filter_map(|peer| ipv4(peer_addresses::peer_address(&desired.assignments, peer)?))
             .collect(),
-        data_path_port: data_path_port(&desired.items),
+        data_path_port: data_path_port(&desired.assignments),
         tunnel_ports: if is_encrypted {
             vec![tunnel::port(0), tunnel::port(1)]
         } else {

@@ -4,7 +4,7 @@
 
 use skep_api::{ApiError, InitRequest};
 use skep_common::blocking::in_place;
-use skep_host::core::own_addresses::OwnAddresses;
+use skep_host::core::own_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_manager::{UnlockKey, state_dir};
 use skep_model::restore::AddressOptions;
@@ -36,23 +36,23 @@ impl Daemon {
             ));
         }
         let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
-        let lock = restart::unlock_key_of(member)?;
+        let unlock_key = restart::unlock_key_of(member)?;
         let options = AddressOptions {
             listen: request.listen_addr,
             advertise: request.advertise_addr,
             data_path: request.data_path_addr,
         };
-        let (_, own) = self.own_addresses(member.channels(), lock.as_ref(), &options, None)?;
+        let (_, addresses) = self.own_addresses(member.channels(), unlock_key.as_ref(), &options, None)?;
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
         self.suspend(member).await;
-        match self.restart_as_sole_manager(own, lock.clone()).await {
+        match self.restart_as_sole_manager(addresses, unlock_key.clone()).await {
             Ok(start) => {
                 let node_id = start.identity.node_id.clone();
                 self.start_member_and_wait(start, slot).await;
                 Ok(node_id)
             }
             Err(failure) => {
-                restart::resume_membership(self, lock, &mut slot).await;
+                restart::resume_membership(self, unlock_key, &mut slot).await;
                 Err(failure)
             }
         }
@@ -60,22 +60,22 @@ impl Daemon {
 
     async fn restart_as_sole_manager(
         &self,
-        own: OwnAddresses,
-        lock: Option<UnlockKey>,
+        addresses: NodeAddresses,
+        unlock_key: Option<UnlockKey>,
     ) -> Result<StartParams, ApiError> {
-        self.store_nat(&own)?;
+        self.store_nat(&addresses)?;
         let state_dir = &self.context.state_dir;
         let failed = |failure: skep_manager::RunError| error(500, chain(&failure));
         let after = in_place(|| state_dir::restore_retained(state_dir)).map_err(failed)?;
-        let stored = in_place(|| state_dir::load(state_dir, lock.as_ref())).map_err(failed)?;
+        let stored = in_place(|| state_dir::load(state_dir, unlock_key.as_ref())).map_err(failed)?;
         let (_, identity) = stored.ok_or_else(not_in_a_swarm)?;
-        let listen = Some(own.listen);
-        let advertise = Some(own.advertise.to_string());
-        let desired = update_cached_address(state_dir, &identity.node_id, own.data_path)?;
+        let listen = Some(addresses.listen);
+        let advertise = Some(addresses.advertise.to_string());
+        let desired = update_cached_address(state_dir, &identity.node_id, addresses.data_path)?;
         let running = skep_manager::force_new_cluster(
             state_dir,
             &identity,
-            lock.clone(),
+            unlock_key.clone(),
             listen,
             advertise,
             after,
@@ -83,15 +83,15 @@ impl Daemon {
         )
         .await
         .map_err(failed)?;
-        let stored = in_place(|| state_dir::load(state_dir, lock.as_ref())).map_err(failed)?;
-        let (facts, identity) = stored.ok_or_else(not_in_a_swarm)?;
+        let stored = in_place(|| state_dir::load(state_dir, unlock_key.as_ref())).map_err(failed)?;
+        let (member_info, identity) = stored.ok_or_else(not_in_a_swarm)?;
         let roster = authorization::roster(&running.manager.state().borrow());
-        let mut start = restart::start_params(facts, identity, Some(running), lock, desired);
+        let mut start = restart::start_params(member_info, identity, Some(running), unlock_key, desired);
         // The cached assignments may come from a swarm that continued without this manager. The node would
         // then distrust its own manager.
         start.managers.roster = roster;
         // The address is set explicitly, because the assignment cache may have been lost.
-        start.data_path_address = own.data_path.to_string();
+        start.data_path_address = addresses.data_path.to_string();
         Ok(start)
     }
 }
@@ -99,7 +99,7 @@ impl Daemon {
 /// The address of another manager whose swarm works, as far as this node can tell.
 async fn find_manager_with_leader(channels: &MemberChannels) -> Option<String> {
     match channels.manager() {
-        Some(manager) => manager.find_led_peer().await,
+        Some(manager) => manager.find_peer_with_leader().await,
         // This worker was a manager before the swarm continued without it.
         None => channels.session_status.borrow().manager.clone(),
     }

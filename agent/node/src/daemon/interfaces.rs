@@ -19,7 +19,11 @@ use crate::state::AgentContext;
 
 /// Updates the stored addresses to those that the node has now. An address without a known successor is left
 /// unchanged.
-pub async fn update_addresses(context: &AgentContext, facts: &mut MemberInfo, desired: &mut DesiredState) {
+pub async fn update_addresses(
+    context: &AgentContext,
+    member_info: &mut MemberInfo,
+    desired: &mut DesiredState,
+) {
     let snapshot = match context.driver.links().snapshot().await {
         Ok(snapshot) => snapshot,
         Err(error) => return tracing::warn!(error = %chain(&error), "look for this node's address"),
@@ -38,25 +42,25 @@ pub async fn update_addresses(context: &AgentContext, facts: &mut MemberInfo, de
         let stored = AssignmentCache::new(&context.state_dir).store(desired);
         errors.extend(stored.err().map(|error| chain(&error)));
     }
-    let advertised: Option<SocketAddr> = facts.advertise.parse().ok();
+    let advertised: Option<SocketAddr> = member_info.advertise.parse().ok();
     if let Some(before) = advertised
         && let Some(address) = next(before.ip())
     {
         tracing::info!(before = %before.ip(), %address, "this node has another address");
-        if facts.listen.ip() == before.ip() {
-            facts.listen.set_ip(address);
+        if member_info.listen.ip() == before.ip() {
+            member_info.listen.set_ip(address);
         }
-        facts.advertise = SocketAddr::new(address, before.port()).to_string();
-        let stored = in_place(|| state_dir::store_member_info(&context.state_dir, facts));
+        member_info.advertise = SocketAddr::new(address, before.port()).to_string();
+        let stored = in_place(|| state_dir::store_member_info(&context.state_dir, member_info));
         errors.extend(stored.err().map(|error| chain(&error)));
     }
     let mut nat = nat::load(&context.state_dir);
     if let Some(nat) = &mut nat
         && let Some(address) = next(nat.local)
     {
-        if facts.listen.ip() == nat.local {
-            facts.listen.set_ip(address);
-            let stored = in_place(|| state_dir::store_member_info(&context.state_dir, facts));
+        if member_info.listen.ip() == nat.local {
+            member_info.listen.set_ip(address);
+            let stored = in_place(|| state_dir::store_member_info(&context.state_dir, member_info));
             errors.extend(stored.err().map(|error| chain(&error)));
         }
         nat.local = address;
@@ -68,13 +72,13 @@ pub async fn update_addresses(context: &AgentContext, facts: &mut MemberInfo, de
         tracing::warn!(error, "keep the new address");
     }
     // Record the interfaces now, because the address may change again before the watcher has seen it.
-    let advertised = facts
+    let advertised = member_info
         .advertise
         .parse()
-        .map(|now: SocketAddr| now.ip().to_string());
+        .map(|socket: SocketAddr| socket.ip().to_string());
     let data_path = desired.underlay_of(&desired.node_id).unwrap_or_default();
-    let own = addresses(&advertised.unwrap_or_default(), data_path, nat);
-    record_interfaces(context, &own, &BTreeSet::new(), &snapshot);
+    let local_addresses = addresses(&advertised.unwrap_or_default(), data_path, nat);
+    record_interfaces(context, &local_addresses, &BTreeSet::new(), &snapshot);
 }
 
 /// The addresses by which others reach this node.
@@ -89,14 +93,14 @@ pub fn addresses(address: &str, data_path: &str, nat: Option<Nat>) -> BTreeSet<I
 /// Records which interfaces have this node's addresses. Returns `true` if an address was replaced by another.
 pub fn record_interfaces(
     context: &AgentContext,
-    own: &BTreeSet<IpAddr>,
+    local_addresses: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,
     snapshot: &Snapshot,
 ) -> bool {
     let file = InterfaceFile::new(&context.state_dir);
-    let known = file.load();
-    let (interfaces, has_moved) = update_nics(own, settled, &known, snapshot);
-    if interfaces != known
+    let recorded = file.load();
+    let (interfaces, has_moved) = update_nics(local_addresses, settled, &recorded, snapshot);
+    if interfaces != recorded
         && let Err(error) = file.store(&interfaces)
     {
         tracing::warn!(error = %chain(&error), "remember which network card has this node's address");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_api::{ApiError, InitRequest, JoinRequest};
 use skep_common::blocking::in_place;
 use skep_host::core::address::{self, AddressError, DEFAULT_PORT, Interface, advertise, parse};
-use skep_host::core::own_addresses::OwnAddresses;
+use skep_host::core::own_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_manager::{InitParams, JoinError, JoinParams};
@@ -37,8 +37,8 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    pub(super) fn to_own_addresses(&self) -> OwnAddresses {
-        OwnAddresses {
+    pub(super) fn to_own_addresses(&self) -> NodeAddresses {
+        NodeAddresses {
             listen: self.listen,
             advertise: self.advertise,
             data_path: self.data_path.parse().unwrap_or(self.advertise.ip()),
@@ -48,12 +48,12 @@ impl Addresses {
 
 impl Daemon {
     /// Detects and stores whether the node is behind NAT with these addresses.
-    pub(super) fn store_nat(&self, own: &OwnAddresses) -> Result<(), ApiError> {
+    pub(super) fn store_nat(&self, addresses: &NodeAddresses) -> Result<(), ApiError> {
         if !self.context.has_data_plane {
             return Ok(());
         }
-        let detected = nat::detect(own).map_err(|failure| {
-            let address = own.data_path;
+        let detected = nat::detect(addresses).map_err(|failure| {
+            let address = addresses.data_path;
             error(
                 400,
                 format!(
@@ -259,7 +259,7 @@ pub(super) fn with_default_port(remote: &str) -> String {
 pub(super) async fn resolve(manager: &str) -> Result<SocketAddr, ApiError> {
     let found = tokio::net::lookup_host(with_default_port(manager)).await;
     let found = found.map_err(|failure| error(400, format!("look up {manager}: {failure}")))?;
-    let best = found.min_by_key(|address| (system::address_towards(*address).is_err(), address.is_ipv6()));
+    let best = found.min_by_key(|address| (system::source_address_for(*address).is_err(), address.is_ipv6()));
     best.ok_or_else(|| error(400, format!("{manager} has no address")))
 }
 
@@ -282,9 +282,9 @@ pub(super) fn addresses(
         .map_err(|e| bad_address(e.for_option(AddressError::Listen)))?
         .into();
     // A specific listen address is the default for the advertised address.
-    let own = listen.ip().to_string();
+    let listen_ip = listen.ip().to_string();
     let advertised = if advertised.is_empty() && !listen.ip().is_unspecified() {
-        &own
+        &listen_ip
     } else {
         advertised
     };
@@ -314,7 +314,7 @@ async fn joining_addresses(request: &JoinRequest) -> Result<Addresses, ApiError>
             .first()
             .ok_or_else(|| error(400, "at least 1 RemoteAddr is required to join"))?;
         let remote = resolve(remote).await?;
-        advertised = system::address_towards(remote)
+        advertised = system::source_address_for(remote)
             .map_err(|e| error(503, chain(&e)))?
             .to_string();
     }

@@ -51,7 +51,7 @@ fn is_one_of_several_managers(channels: &MemberChannels) -> bool {
     let assigned_raft_id = channels
         .desired
         .borrow()
-        .items
+        .assignments
         .swarm
         .as_ref()
         .map(|swarm| swarm.raft_id);

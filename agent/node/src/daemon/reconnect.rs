@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skep_api::ApiError;
 use skep_common::blocking::in_place;
-use skep_host::core::own_addresses::OwnAddresses;
+use skep_host::core::own_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_manager::{MemberInfo, PingError, UnlockKey, ping_manager, state_dir};
@@ -40,11 +40,11 @@ impl Daemon {
             ));
         }
         let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
-        let lock = restart::unlock_key_of(member)?;
-        let towards = system::address_towards(manager).map_err(|failure| error(503, chain(&failure)))?;
+        let unlock_key = restart::unlock_key_of(member)?;
+        let towards = system::source_address_for(manager).map_err(|failure| error(503, chain(&failure)))?;
         let (before, next) = self.own_addresses(
             member.channels(),
-            lock.as_ref(),
+            unlock_key.as_ref(),
             &request.addresses,
             Some(towards),
         )?;
@@ -52,7 +52,7 @@ impl Daemon {
         let nat_changed = self.context.has_data_plane
             && nat::detect(&next).map_err(|failure| error(400, chain(&failure)))? != member.channels().nat;
         if next != before || nat_changed {
-            self.move_to(next, lock, &mut slot).await?;
+            self.move_to(next, unlock_key, &mut slot).await?;
         }
         drop(slot);
         wait_for_handshake(&self.member_channels()?, manager.to_string()).await
@@ -62,17 +62,17 @@ impl Daemon {
     pub(super) fn own_addresses(
         &self,
         channels: &MemberChannels,
-        lock: Option<&UnlockKey>,
+        unlock_key: Option<&UnlockKey>,
         options: &AddressOptions,
         preferred: Option<IpAddr>,
-    ) -> Result<(OwnAddresses, OwnAddresses), ApiError> {
-        let facts = self.facts(lock)?;
-        let advertise = facts.advertise.parse();
-        let advertise: SocketAddr =
-            advertise.map_err(|e| error(500, format!("the stored address {}: {e}", facts.advertise)))?;
+    ) -> Result<(NodeAddresses, NodeAddresses), ApiError> {
+        let member_info = self.load_member_info(unlock_key)?;
+        let advertise = member_info.advertise.parse();
+        let advertise: SocketAddr = advertise
+            .map_err(|e| error(500, format!("the stored address {}: {e}", member_info.advertise)))?;
         // Without a data path address of its own, the node uses the advertised address.
-        let before = OwnAddresses {
-            listen: facts.listen,
+        let before = NodeAddresses {
+            listen: member_info.listen,
             advertise,
             data_path: channels.data_path_address.parse().unwrap_or(advertise.ip()),
         };
@@ -82,8 +82,8 @@ impl Daemon {
         Ok((before, next.map_err(|failure| error(400, failure.to_string()))?))
     }
 
-    fn facts(&self, lock: Option<&UnlockKey>) -> Result<MemberInfo, ApiError> {
-        let stored = in_place(|| state_dir::load(&self.context.state_dir, lock));
+    fn load_member_info(&self, unlock_key: Option<&UnlockKey>) -> Result<MemberInfo, ApiError> {
+        let stored = in_place(|| state_dir::load(&self.context.state_dir, unlock_key));
         let stored = stored.map_err(|failure| error(500, chain(&failure)))?;
         Ok(stored.ok_or_else(not_in_a_swarm)?.0)
     }
@@ -91,33 +91,33 @@ impl Daemon {
     /// Restarts the membership with new addresses. The membership is resumed even if the addresses cannot be stored.
     async fn move_to(
         &self,
-        next: OwnAddresses,
-        lock: Option<UnlockKey>,
+        next: NodeAddresses,
+        unlock_key: Option<UnlockKey>,
         slot: &mut MemberGuard,
     ) -> Result<(), ApiError> {
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
         let node_id = member.channels().node_id.clone();
         self.suspend(member).await;
-        let stored = self.store_addresses(&node_id, next, lock.as_ref());
-        restart::resume_membership(self, lock, slot).await;
+        let stored = self.store_addresses(&node_id, next, unlock_key.as_ref());
+        restart::resume_membership(self, unlock_key, slot).await;
         stored
     }
 
     fn store_addresses(
         &self,
         node_id: &str,
-        next: OwnAddresses,
-        lock: Option<&UnlockKey>,
+        next: NodeAddresses,
+        unlock_key: Option<&UnlockKey>,
     ) -> Result<(), ApiError> {
         let state_dir = &self.context.state_dir;
-        let facts = MemberInfo {
+        let member_info = MemberInfo {
             listen: next.listen,
             advertise: next.advertise.to_string(),
-            ..self.facts(lock)?
+            ..self.load_member_info(unlock_key)?
         };
         self.store_nat(&next)?;
         update_cached_address(state_dir, node_id, next.data_path)?;
-        in_place(|| state_dir::store_member_info(state_dir, &facts))
+        in_place(|| state_dir::store_member_info(state_dir, &member_info))
             .map_err(|failure| error(500, chain(&failure)))
     }
 }

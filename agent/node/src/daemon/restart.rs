@@ -74,27 +74,27 @@ async fn try_resume_membership(
     slot: &mut Option<Member>,
 ) -> Result<(), RunError> {
     let state_dir = &daemon.context.state_dir;
-    let Some((mut facts, identity)) = in_place(|| state_dir::load(state_dir, unlock.as_ref()))? else {
+    let Some((mut member_info, identity)) = in_place(|| state_dir::load(state_dir, unlock.as_ref()))? else {
         daemon.state.send_replace(State::Inactive);
         return Ok(());
     };
     let mut desired = AssignmentCache::new(state_dir).load(&identity.node_id);
-    interfaces::update_addresses(&daemon.context, &mut facts, &mut desired).await;
-    tracing::info!(node = %identity.node_id, index = desired.index, items = desired.items.len(), "resume");
-    let start = start_params(facts, identity, None, unlock, desired);
+    interfaces::update_addresses(&daemon.context, &mut member_info, &mut desired).await;
+    tracing::info!(node = %identity.node_id, index = desired.index, items = desired.assignments.len(), "resume");
+    let start = start_params(member_info, identity, None, unlock, desired);
     daemon.start_member(start, slot);
     Ok(())
 }
 
 pub(super) fn start_params(
-    facts: MemberInfo,
+    member_info: MemberInfo,
     identity: Identity,
     running: Option<RunningManager>,
-    lock: Option<UnlockKey>,
+    unlock_key: Option<UnlockKey>,
     desired: DesiredState,
 ) -> StartParams {
-    let address: Result<SocketAddr, _> = facts.advertise.parse();
-    let address = address.map_or(facts.advertise.clone(), |a| a.ip().to_string());
+    let address: Result<SocketAddr, _> = member_info.advertise.parse();
+    let address = address.map_or(member_info.advertise.clone(), |a| a.ip().to_string());
     let underlay = desired
         .underlay_of(&identity.node_id)
         .unwrap_or_default()
@@ -102,24 +102,24 @@ pub(super) fn start_params(
     let mut managers = desired.managers().unwrap_or_default();
     let addresses = &mut managers.addresses;
     // Also try the older stored addresses. If one of them is still a manager, it leads to the current managers.
-    let old: Vec<String> = facts
+    let old: Vec<String> = member_info
         .managers
         .iter()
         .filter(|m| !addresses.contains(m))
         .cloned()
         .collect();
     addresses.extend(old);
-    if facts.raft_id != 0 && !addresses.contains(&facts.advertise) {
-        addresses.insert(0, facts.advertise.clone());
+    if member_info.raft_id != 0 && !addresses.contains(&member_info.advertise) {
+        addresses.insert(0, member_info.advertise.clone());
     }
     StartParams {
         identity,
         managers,
-        stored_raft_id: (running.is_none() && facts.raft_id != 0).then_some(facts.raft_id),
+        stored_raft_id: (running.is_none() && member_info.raft_id != 0).then_some(member_info.raft_id),
         running,
-        unlock_key: lock,
+        unlock_key,
         address,
-        advertise: facts.advertise,
+        advertise: member_info.advertise,
         data_path_address: underlay,
         // The session's first node status has no Engine info. That follows when the Engine responds.
         description: None,

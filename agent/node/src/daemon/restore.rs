@@ -41,7 +41,7 @@ impl Daemon {
         let state_dir = &self.context.state_dir;
         let clock = self.context.clock.clone();
         let restored = skep_manager::restore(state_dir, backup, listen, &host, clock).await;
-        let (running, lock) = restored.map_err(|failure| match failure {
+        let (running, unlock_key) = restored.map_err(|failure| match failure {
             RunError::AlreadyMember => already_member_error(),
             RunError::ManagerStillRunning { .. } => error(409, chain(&failure)),
             _ => error(500, chain(&failure)),
@@ -52,7 +52,7 @@ impl Daemon {
             advertise: host.manager_address.clone(),
             running: Some(running),
             stored_raft_id: None,
-            unlock_key: lock,
+            unlock_key,
             address: host.address,
             data_path_address: host.data_path_address,
             description: Some(host.description),
@@ -81,14 +81,14 @@ impl Daemon {
             ),
             _ => failure,
         })?;
-        let own = found.to_own_addresses();
-        self.store_nat(&own)?;
+        let own_addresses = found.to_own_addresses();
+        self.store_nat(&own_addresses)?;
         let host = Host {
             address: found.advertise.ip().to_string(),
-            data_path_address: own.data_path.to_string(),
+            data_path_address: own_addresses.data_path.to_string(),
             manager_address: found.advertise.to_string(),
             description: describe(&self.context).await,
-            newest_level: self.context.newest_level,
+            max_level: self.context.newest_level,
         };
         Ok((found.listen, host))
     }

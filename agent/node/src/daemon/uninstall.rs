@@ -113,8 +113,8 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
             .err()
             .map(|failure| chain(&failure)),
     );
-    let passed = port_forwarding::forwarder::remove(&options.state_dir).await;
-    errors.extend(passed.err().map(|failure| format!("{failure:#}")));
+    let forwarding = port_forwarding::forwarder::remove(&options.state_dir).await;
+    errors.extend(forwarding.err().map(|failure| format!("{failure:#}")));
     errors.extend(wipe(&options.state_dir, true));
     for error in errors {
         say_error!("not removed: {error}");
@@ -126,7 +126,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
 async fn notify_managers(state_dir: &Path) {
     let reason = match state_dir::load(state_dir, None) {
         Ok(None) => return,
-        Ok(Some((facts, identity))) => send_leave(state_dir, facts, identity).await,
+        Ok(Some((member_info, identity))) => send_leave(state_dir, member_info, identity).await,
         Err(failure) => Err(chain(&failure)),
     };
     if let Err(reason) = reason {
@@ -137,13 +137,13 @@ async fn notify_managers(state_dir: &Path) {
     }
 }
 
-async fn send_leave(state_dir: &Path, facts: MemberInfo, identity: Identity) -> Result<(), String> {
-    let own = facts.advertise.clone();
+async fn send_leave(state_dir: &Path, member_info: MemberInfo, identity: Identity) -> Result<(), String> {
+    let advertised = member_info.advertise.clone();
     let desired = AssignmentCache::new(state_dir).load(&identity.node_id);
-    let stored = start_params(facts, identity, None, None, desired);
+    let stored = start_params(member_info, identity, None, None, desired);
     let mut managers = stored.managers;
     let identity = stored.identity;
-    managers.addresses.retain(|address| *address != own);
+    managers.addresses.retain(|address| *address != advertised);
     if managers.addresses.is_empty() {
         return Ok(());
     }

@@ -18,23 +18,38 @@ pub fn findings(channels: &MemberChannels) -> Vec<Finding> {
     let report = network
         .map(|network| network.connectivity().borrow().clone())
         .unwrap_or_default();
-    let items = channels.desired.borrow().items.clone();
+    let assignments = channels.desired.borrow().assignments.clone();
     let mut findings = report.findings.clone();
-    if let Some(swarm) = &items.swarm {
-        let own = swarm.self_index;
+    if let Some(swarm) = &assignments.swarm {
+        let self_index = swarm.self_index;
         let self_reporting = self_reporting_nodes(channels);
         let is_self_reported = |node: Option<u32>| node.is_some_and(|node| self_reporting.contains(&node));
         let outward = report
             .outbound
             .iter()
-            .filter(|fault| !is_self_reported(fault.receiver(own)));
-        findings.extend(FaultFormatter { items: &items, own }.findings(&outward.cloned().collect()));
-        if channels.has_data_plane && has_unencrypted_network(channels, &items) {
-            findings.extend(FaultFormatter { items: &items, own }.unencrypted_warning());
+            .filter(|fault| !is_self_reported(fault.receiver(self_index)));
+        findings.extend(
+            FaultFormatter {
+                assignments: &assignments,
+                self_index,
+            }
+            .findings(&outward.cloned().collect()),
+        );
+        if channels.has_data_plane && has_unencrypted_network(channels, &assignments) {
+            findings.extend(
+                FaultFormatter {
+                    assignments: &assignments,
+                    self_index,
+                }
+                .unencrypted_warning(),
+            );
         }
     }
-    findings.extend(overlaps(&items, &channels.condition.borrow().local_networks));
-    let clock = items
+    findings.extend(overlaps(
+        &assignments,
+        &channels.condition.borrow().local_networks,
+    ));
+    let clock = assignments
         .swarm
         .as_ref()
         .and_then(|swarm| clock_skew::format_skew(swarm.clock_ahead_s));
@@ -50,16 +65,16 @@ pub fn findings(channels: &MemberChannels) -> Vec<Finding> {
 }
 
 /// Whether any network is unencrypted. A manager checks all overlay networks. A worker knows only the routing mesh and the networks of its containers.
-fn has_unencrypted_network(channels: &MemberChannels, items: &Assignments) -> bool {
+fn has_unencrypted_network(channels: &MemberChannels, assignments: &Assignments) -> bool {
     if let Some(manager) = channels.manager() {
         let state = manager.state().borrow().clone();
         let mut networks = state.networks.values();
         return networks
             .any(|network| !network.spec.is_node_local() && !encryption::is_encrypted(&state, network));
     }
-    let swarm = items.swarm.as_ref();
+    let swarm = assignments.swarm.as_ref();
     swarm.is_some_and(|swarm| !swarm.ingress_network_id.is_empty() && !swarm.mesh_encrypted)
-        || items
+        || assignments
             .networks
             .values()
             .any(|network| !network.is_node_local() && !network.encrypted)
@@ -72,6 +87,6 @@ fn self_reporting_nodes(channels: &MemberChannels) -> BTreeSet<u32> {
         return BTreeSet::new();
     };
     let state = manager.state().borrow().clone();
-    let speaking = state.nodes.values().filter(|node| !node.message.is_empty());
-    speaking.map(|node| node.index).collect()
+    let reporting = state.nodes.values().filter(|node| !node.message.is_empty());
+    reporting.map(|node| node.index).collect()
 }

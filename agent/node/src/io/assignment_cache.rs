@@ -28,7 +28,7 @@ struct Record {
     #[prost(uint64, tag = "3")]
     index: u64,
     #[prost(message, required, tag = "4")]
-    items: Assignments,
+    assignments: Assignments,
 }
 
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ impl AssignmentCache {
         match record {
             Ok(record) if record.format == FORMAT_VERSION => Some(DesiredState {
                 node_id: record.node_id,
-                items: Arc::new(record.items),
+                assignments: Arc::new(record.assignments),
                 index: record.index,
                 ..DesiredState::default()
             }),
@@ -112,11 +112,11 @@ impl AssignmentCache {
             format: FORMAT_VERSION,
             node_id: desired.node_id.clone(),
             index: desired.index,
-            items: Assignments {
+            assignments: Assignments {
                 payloads: BTreeMap::new(),
                 certificates: BTreeMap::new(),
                 repositories: BTreeMap::new(),
-                ..(*desired.items).clone()
+                ..(*desired.assignments).clone()
             },
         };
         checksummed_file::write(&self.path, &record.encode_to_vec(), true)
@@ -141,7 +141,7 @@ mod tests {
         };
         DesiredState {
             node_id: "n1".into(),
-            items: Arc::new(Assignments::single(peer)),
+            assignments: Arc::new(Assignments::single(peer)),
             index: 7,
             complete: true,
         }
@@ -151,7 +151,7 @@ mod tests {
     fn what_is_stored_comes_back_unconfirmed() {
         let dir = tempfile::tempdir().unwrap();
         let ledger = AssignmentCache::new(dir.path());
-        assert!(ledger.load("n1").items.is_empty());
+        assert!(ledger.load("n1").assignments.is_empty());
         ledger.store(&desired()).unwrap();
         let expected = DesiredState {
             complete: false,
@@ -159,7 +159,7 @@ mod tests {
         };
         assert_eq!(ledger.load("n1"), expected);
         // Left behind by an earlier membership.
-        assert!(ledger.load("n3").items.is_empty());
+        assert!(ledger.load("n3").assignments.is_empty());
     }
 
     /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of
@@ -223,7 +223,7 @@ mod tests {
             ..CertificateAssignment::default()
         };
         let mut desired = desired();
-        let items = Arc::make_mut(&mut desired.items);
+        let items = Arc::make_mut(&mut desired.assignments);
         items.put(secret);
         items.put(certificate);
         items.put(RepositoryAssignment {
@@ -234,7 +234,7 @@ mod tests {
         ledger.store(&desired).unwrap();
         let bytes = fs::read(dir.path().join("ledger.pb")).unwrap();
         assert!(!bytes.windows(7).any(|w| w == b"hunter2"));
-        assert_eq!(ledger.load("n1").items.len(), 1);
+        assert_eq!(ledger.load("n1").assignments.len(), 1);
     }
 
     #[test]

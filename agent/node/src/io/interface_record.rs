@@ -43,7 +43,7 @@ mod tests {
         let card = Nic {
             name: "eth0".to_string(),
             mac: vec![2, 0, 0, 0, 0, 1],
-            beside: vec!["2001:db8::1".parse().unwrap()],
+            other_addresses: vec!["2001:db8::1".parse().unwrap()],
         };
         let cards = NicsByAddress::from([("192.0.2.1".parse().unwrap(), card)]);
         file.store(&cards).unwrap();

@@ -59,8 +59,8 @@ pub async fn run(reporter: ConditionReporter) {
     };
     loop {
         match read().await {
-            Ok(now) => {
-                reporter.update(|condition| condition.local_networks = now);
+            Ok(networks) => {
+                reporter.update(|condition| condition.local_networks = networks);
             }
             Err(error) => tracing::warn!(error = %chain(&error), "read the networks of this node"),
         }

@@ -10,7 +10,7 @@ use skep_common::checksummed_file::{self, Content};
 use skep_common::disk;
 use skep_host::core::address::DEFAULT_PORT;
 use skep_host::core::nat::Nat;
-use skep_host::core::own_addresses::{OwnAddresses, is_local_address};
+use skep_host::core::own_addresses::{NodeAddresses, is_local_address};
 use skep_host::error_format::chain;
 use skep_host::io::system::{self, SystemError};
 
@@ -20,22 +20,22 @@ const FILE: &str = "nat.json";
 ///
 /// # Errors
 /// When the host has no route to the data path address.
-pub fn detect(own: &OwnAddresses) -> Result<Option<Nat>, SystemError> {
-    let public = own.data_path;
+pub fn detect(addresses: &NodeAddresses) -> Result<Option<Nat>, SystemError> {
+    let public = addresses.data_path;
     if is_local_address(public, &system::interfaces()?) {
         return Ok(None);
     }
-    let listen = own.listen.ip();
-    let local = if own.advertise.ip() == public && listen.is_ipv4() && !listen.is_unspecified() {
+    let listen = addresses.listen.ip();
+    let local = if addresses.advertise.ip() == public && listen.is_ipv4() && !listen.is_unspecified() {
         listen
     } else {
-        system::address_towards(SocketAddr::new(public, DEFAULT_PORT))?
+        system::source_address_for(SocketAddr::new(public, DEFAULT_PORT))?
     };
     // Both are equal for an address on the loopback interface, which `system::interfaces` omits.
     Ok((local != public).then_some(Nat {
         public,
         local,
-        listen_port: own.listen.port(),
+        listen_port: addresses.listen.port(),
     }))
 }
 

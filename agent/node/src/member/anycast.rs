@@ -42,9 +42,9 @@ impl Channels {
 }
 
 /// Runs until it is dropped.
-pub async fn run(channels: Channels, mut is_going_down: watch::Receiver<bool>) {
+pub async fn run(channels: Channels, mut is_shutting_down: watch::Receiver<bool>) {
     loop {
-        if let Err(error) = reconcile(&channels, &mut is_going_down).await {
+        if let Err(error) = reconcile(&channels, &mut is_shutting_down).await {
             channels
                 .reporter
                 .set_problem(Component::Anycast, Some(chain(&error)));
@@ -54,7 +54,10 @@ pub async fn run(channels: Channels, mut is_going_down: watch::Receiver<bool>) {
 }
 
 /// Returns only on an error.
-async fn reconcile(channels: &Channels, is_going_down: &mut watch::Receiver<bool>) -> Result<(), LinkError> {
+async fn reconcile(
+    channels: &Channels,
+    is_shutting_down: &mut watch::Receiver<bool>,
+) -> Result<(), LinkError> {
     let routes = AnycastRoutes::open()?;
     let mut advertised: Option<BTreeSet<Ipv4Addr>> = None;
     loop {
@@ -64,7 +67,7 @@ async fn reconcile(channels: &Channels, is_going_down: &mut watch::Receiver<bool
         } else {
             POLL_INTERVAL
         };
-        let reason = reason(channels, *is_going_down.borrow_and_update());
+        let reason = reason(channels, *is_shutting_down.borrow_and_update());
         // The routes of the previous agent stay until the network is up or has failed.
         if reason.is_some() || *channels.applied.borrow() != 0 {
             let desired = if reason.is_some() {
@@ -84,14 +87,14 @@ async fn reconcile(channels: &Channels, is_going_down: &mut watch::Receiver<bool
             }
         }
         tokio::select! {
-            Ok(()) = is_going_down.changed() => {}
+            Ok(()) = is_shutting_down.changed() => {}
             () = sleep(interval) => {}
         }
     }
 }
 
-fn reason(channels: &Channels, is_going_down: bool) -> Option<&'static str> {
-    if is_going_down {
+fn reason(channels: &Channels, is_shutting_down: bool) -> Option<&'static str> {
+    if is_shutting_down {
         return Some("the host is shutting down");
     }
     let network = channels.network.borrow().clone();
@@ -99,6 +102,6 @@ fn reason(channels: &Channels, is_going_down: bool) -> Option<&'static str> {
         let has_probed = !network.alive().borrow().is_empty();
         has_probed && network.is_isolated()
     });
-    let items = channels.desired.borrow().items.clone();
-    reason_to_withdraw(&items, &channels.reporter.subscribe().borrow(), is_isolated)
+    let assignments = channels.desired.borrow().assignments.clone();
+    reason_to_withdraw(&assignments, &channels.reporter.subscribe().borrow(), is_isolated)
 }

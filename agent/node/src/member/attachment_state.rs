@@ -30,13 +30,13 @@ pub async fn run(
     let mut locals = driver.connected_endpoints();
     // A new container does not count as stopped before its first start. That saves two Raft entries for each
     // `docker run`.
-    let mut started: BTreeSet<String> = desired.borrow().items.attachments.keys().cloned().collect();
+    let mut started: BTreeSet<String> = desired.borrow().assignments.attachments.keys().cloned().collect();
     loop {
-        let items = desired.borrow_and_update().items.clone();
+        let assignments = desired.borrow_and_update().assignments.clone();
         let connected = locals.borrow_and_update().clone();
-        started.retain(|id| items.attachments.contains_key(id));
+        started.retain(|id| assignments.attachments.contains_key(id));
         let mut has_reported = false;
-        for attachment in items.attachments.values() {
+        for attachment in assignments.attachments.values() {
             let is_running = connected.values().any(|local| belongs_to(local, attachment));
             if is_running {
                 started.insert(attachment.id.clone());

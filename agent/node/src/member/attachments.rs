@@ -55,7 +55,7 @@ async fn sweep(
     desired: &DesiredState,
     empty_since: &mut BTreeMap<String, Instant>,
 ) -> Result<(), EngineError> {
-    let attachments = &desired.items.attachments;
+    let attachments = &desired.assignments.attachments;
     empty_since.retain(|id, _| attachments.contains_key(id));
     if attachments.is_empty() || !desired.complete {
         return Ok(());

@@ -32,8 +32,11 @@ pub async fn run(
     }
     let mut backoff = Backoff::new(Duration::from_secs(1), POLL_INTERVAL);
     loop {
-        let items = desired.borrow().items.clone();
-        let attached = items.attachments.values().map(|item| item.container_id.as_str());
+        let assignments = desired.borrow().assignments.clone();
+        let attached = assignments
+            .attachments
+            .values()
+            .map(|attachment| attachment.container_id.as_str());
         let delay = match start_due(&engine, &attached.collect()).await {
             Ok(()) => {
                 backoff.reset();

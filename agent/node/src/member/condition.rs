@@ -37,7 +37,7 @@ pub async fn run(
             );
             let Some(network) = network else { return };
             let dsr = changes.read(network.spoof_test());
-            let reach = changes.read(network.connectivity());
+            let connectivity = changes.read(network.connectivity());
             let problems = changes.read(network.problems());
             condition.set_problems(Component::Outage, [changes.read(network.outage())]);
             condition.set_problems(
@@ -46,9 +46,9 @@ pub async fn run(
             );
             condition.set_problems(
                 Component::Connectivity,
-                reach.findings.iter().map(Finding::to_line),
+                connectivity.findings.iter().map(Finding::to_line),
             );
-            condition.unreachable_nodes.clone_from(&reach.unreachable);
+            condition.unreachable_nodes.clone_from(&connectivity.unreachable);
             condition.dsr = (dsr.dsr, dsr.text);
             condition.mtu = changes.read(network.mtu());
             condition.tunnel_keys = changes.read(network.tunnel()).keys;

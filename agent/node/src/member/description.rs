@@ -21,16 +21,17 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped. The task that connects to the Engine publishes the first description.
 pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescription>>) {
-    let mut found = description.subscribe();
-    let mut known = BTreeSet::new();
+    let mut description_rx = description.subscribe();
+    let mut known_drivers = BTreeSet::new();
     loop {
         // This task holds a sender, so the channel stays open.
-        let is_up = found.wait_for(Option::is_some).await.is_ok();
-        found.mark_unchanged();
+        let is_up = description_rx.wait_for(Option::is_some).await.is_ok();
+        description_rx.mark_unchanged();
         if !is_up {
             return;
         }
-        if let Err(error) = watch_engine(&engine, &description, &mut found, &mut known).await {
+        if let Err(error) = watch_engine(&engine, &description, &mut description_rx, &mut known_drivers).await
+        {
             tracing::debug!(error = %chain(&error), "describe this node");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -41,25 +42,25 @@ pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescripti
 async fn watch_engine(
     engine: &Engine,
     description: &watch::Sender<Option<NodeDescription>>,
-    found: &mut watch::Receiver<Option<NodeDescription>>,
-    known: &mut BTreeSet<String>,
+    description_rx: &mut watch::Receiver<Option<NodeDescription>>,
+    known_drivers: &mut BTreeSet<String>,
 ) -> Result<(), EngineError> {
     // The Engine is busy right after its start.
     tokio::time::sleep(POLL_INTERVAL).await;
     // An Engine that has just started knows no driver.
-    known.clear();
+    known_drivers.clear();
     let mut changes = std::pin::pin!(engine.daemon_events()?);
     let mut due = Instant::now() + REFRESH_INTERVAL;
     loop {
         let drivers = blocking(system::plugin_files).await;
-        let is_new = drivers != *known;
+        let is_new = drivers != *known_drivers;
         if is_new {
             engine.discover_volume_drivers().await?;
-            *known = drivers;
+            *known_drivers = drivers;
         }
         if is_new || due <= Instant::now() {
             publish(description, Some(engine.info().await?.description));
-            found.mark_unchanged();
+            description_rx.mark_unchanged();
             due = Instant::now() + REFRESH_INTERVAL;
         }
         tokio::select! {
@@ -70,7 +71,7 @@ async fn watch_engine(
                 }
                 None => return Ok(()),
             },
-            Ok(()) = found.changed() => return Ok(()),
+            Ok(()) = description_rx.changed() => return Ok(()),
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }

@@ -101,10 +101,10 @@ fn probe_sources(channels: &Channels) -> Vec<IpAddr> {
 }
 
 fn manager_names(channels: &Channels) -> Vec<String> {
-    let items = channels.desired.borrow().items.clone();
-    let managers = items.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
+    let assignments = channels.desired.borrow().assignments.clone();
+    let managers = assignments.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
     let others = managers.filter(|manager| manager.node_id != channels.node_id);
-    let names = others.filter_map(|manager| Some(items.peers.get(&manager.node_id)?.hostname.clone()));
+    let names = others.filter_map(|manager| Some(assignments.peers.get(&manager.node_id)?.hostname.clone()));
     names.filter(|name| !name.is_empty()).collect()
 }
 
@@ -124,15 +124,19 @@ async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
 
 /// Tries each host on the default port, and on the ports of the known managers.
 async fn try_hosts(channels: &Channels, hosts: Vec<IpAddr>) {
-    let known = channels.managers.borrow().addresses.clone();
-    let known: BTreeSet<SocketAddr> = known.iter().filter_map(|text| text.parse().ok()).collect();
-    let ports: BTreeSet<u16> = known.iter().map(SocketAddr::port).chain([DEFAULT_PORT]).collect();
+    let existing = channels.managers.borrow().addresses.clone();
+    let existing: BTreeSet<SocketAddr> = existing.iter().filter_map(|text| text.parse().ok()).collect();
+    let ports: BTreeSet<u16> = existing
+        .iter()
+        .map(SocketAddr::port)
+        .chain([DEFAULT_PORT])
+        .collect();
     let mut candidates = BTreeSet::new();
     for host in hosts.into_iter().filter(|host| !host.is_loopback()) {
         candidates.extend(ports.iter().map(|port| SocketAddr::new(host, *port)));
     }
     let mut tries = Vec::new();
-    for candidate in candidates.difference(&known) {
+    for candidate in candidates.difference(&existing) {
         tries.push(try_address(channels, candidate.to_string()));
     }
     join_all(tries).await;

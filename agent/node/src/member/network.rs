@@ -49,30 +49,30 @@ pub async fn run(context: AgentContext, channels: Channels, is_new: bool) {
     context.driver.set_startup_error(None);
     let mut desired = channels.desired.clone();
     let mut statuses = channels.statuses.clone();
-    let mut going_down = context.is_shutting_down.subscribe();
+    let mut shutting_down = context.is_shutting_down.subscribe();
     loop {
-        let is_going_down = *going_down.borrow_and_update();
-        let now = desired.borrow_and_update().clone();
+        let is_shutting_down = *shutting_down.borrow_and_update();
+        let current = desired.borrow_and_update().clone();
         let next = DesiredNetworkState {
-            items: now.items.clone(),
-            index: now.index,
+            assignments: current.assignments.clone(),
+            index: current.index,
             ended_tasks: Arc::new(ended_task_hashes(
-                &now.items,
+                &current.assignments,
                 &statuses.borrow_and_update(),
-                is_going_down,
+                is_shutting_down,
             )),
         };
-        feed.send_if_modified(|fed| {
+        feed.send_if_modified(|previous| {
             // Most task status changes do not affect the network.
-            let differs = fed.index != next.index
-                || fed.ended_tasks != next.ended_tasks
-                || !Arc::ptr_eq(&fed.items, &next.items);
-            *fed = next;
+            let differs = previous.index != next.index
+                || previous.ended_tasks != next.ended_tasks
+                || !Arc::ptr_eq(&previous.assignments, &next.assignments);
+            *previous = next;
             differs
         });
         let mut retry_delay = None;
         if channels.network.borrow().is_none()
-            && let Some(config) = config(&context, &channels, &now, is_new)
+            && let Some(config) = config(&context, &channels, &current, is_new)
         {
             let started = skep_network::start(config, context.driver.clone(), feed.subscribe()).await;
             let problem = started.as_ref().err().map(|failure| chain(failure));
@@ -89,7 +89,7 @@ pub async fn run(context: AgentContext, channels: Channels, is_new: bool) {
         tokio::select! {
             Ok(()) = desired.changed() => {}
             Ok(()) = statuses.changed() => {}
-            Ok(()) = going_down.changed() => {}
+            Ok(()) = shutting_down.changed() => {}
             () = sleep(retry_delay.unwrap_or_default()), if retry_delay.is_some() => {}
         }
     }
@@ -129,7 +129,7 @@ fn config(
     desired: &DesiredState,
     is_new: bool,
 ) -> Option<NetworkConfig> {
-    let swarm = desired.items.swarm.as_ref()?;
+    let swarm = desired.assignments.swarm.as_ref()?;
     let advertised = desired.underlay_of(&swarm.self_node_id)?.parse().ok()?;
     Some(NetworkConfig {
         state_dir: context.state_dir.clone(),
@@ -142,7 +142,7 @@ fn config(
         data_path_address: local_address(channels.nat, advertised),
         self_index: swarm.self_index,
         is_new,
-        data_path_port: data_path_port(&desired.items),
+        data_path_port: data_path_port(&desired.assignments),
         ingress_hook: context.ingress_hook.clone(),
         identity: channels.identity.clone(),
     })

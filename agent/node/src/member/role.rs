@@ -125,7 +125,10 @@ pub async fn run(mut setup: Setup) {
             has_start_failed,
             ..setup.role_state(due_in.is_zero()).await
         };
-        let step = next_step(&role_state, desired.borrow_and_update().items.swarm.as_ref());
+        let step = next_step(
+            &role_state,
+            desired.borrow_and_update().assignments.swarm.as_ref(),
+        );
         if step != Step::Idle {
             tracing::info!(?step, "role of this node");
         }
@@ -176,16 +179,16 @@ pub async fn run(mut setup: Setup) {
 impl Setup {
     /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the last renewal by this process, and takes precedence over the system clock. A clock that is months ahead would always trigger a renewal, and a clock that is months behind would never trigger one.
     fn renewal_due_in(&self, jitter: f64, started: Instant, renewed: Option<Instant>) -> Duration {
-        let Some(names) = self.channels.identity.borrow().names() else {
+        let Some(claims) = self.channels.identity.borrow().claims() else {
             return Duration::ZERO;
         };
         let by_clock =
-            || u64::try_from(self.channels.clock.now_s().saturating_sub(names.issued)).unwrap_or(0);
+            || u64::try_from(self.channels.clock.now_s().saturating_sub(claims.issued)).unwrap_or(0);
         let used = match renewed {
             Some(at) => at.elapsed(),
             None => Duration::from_secs(by_clock()).max(started.elapsed()),
         };
-        renewal_delay(&names, jitter).saturating_sub(used)
+        renewal_delay(&claims, jitter).saturating_sub(used)
     }
 
     async fn role_state(&self, due: bool) -> RoleState {
@@ -238,9 +241,9 @@ impl Setup {
     async fn fetch_certificate(&self) -> Result<Identity, RoleError> {
         let renewed = self.channels.client.renew().await.map_err(RoleError::Renew)?;
         let now = self.channels.clock.now_s();
-        let old = self.channels.identity.borrow().names();
+        let old = self.channels.identity.borrow().claims();
         let is_better = old
-            .zip(renewed.names())
+            .zip(renewed.claims())
             .is_none_or(|(old, new)| may_replace(&old, &new, now));
         if !is_better {
             return Err(RoleError::Expired);
@@ -267,7 +270,7 @@ impl Setup {
         if let Some(running) = &*self.running.lock().await {
             running.set_identity(renewed.clone());
         }
-        let assigned = self.channels.desired.borrow().items.swarm.clone();
+        let assigned = self.channels.desired.borrow().assignments.swarm.clone();
         let is_stale = assigned.is_some_and(|assigned| {
             let role = assigned.raft_id != renewed.raft_id;
             role || assigned.trust_digest != root_ca::digest(&renewed.root_pem)
@@ -284,9 +287,9 @@ impl Setup {
     async fn save(&mut self) -> Result<(), RoleError> {
         self.is_unsaved = true;
         let state_dir = self.state_dir.clone();
-        let lock = self.unlock_key.clone();
+        let unlock_key = self.unlock_key.clone();
         let identity = self.channels.identity.borrow().clone();
-        blocking(move || identity.store(&state_dir, lock.as_ref()))
+        blocking(move || identity.store(&state_dir, unlock_key.as_ref()))
             .await
             .map_err(|error| RoleError::Store(error.into()))?;
         self.is_unsaved = false;
@@ -334,15 +337,20 @@ impl Setup {
         let listed = managers.addresses.clone();
         managers.addresses.retain(|address| *address != running.advertise);
         // A voter that only changed its address may itself be the leader.
-        let own = running.is_voter().then(|| running.advertise.clone());
-        managers.addresses.extend(own);
+        let own_address = running.is_voter().then(|| running.advertise.clone());
+        managers.addresses.extend(own_address);
         // The leader may have moved too. This step is then taken again with the leader's new address.
         let mut managers_rx = self.channels.managers.clone();
-        let addresses_changed = async { managers_rx.wait_for(|now| now.addresses != listed).await.is_ok() };
+        let addresses_changed = async {
+            managers_rx
+                .wait_for(|current| current.addresses != listed)
+                .await
+                .is_ok()
+        };
         // The managers refuse a node that was demoted meanwhile, so it would retry forever.
         let mut desired = self.channels.desired.clone();
         let has_other_role = |desired: &DesiredState| {
-            let assigned = desired.items.swarm.as_ref().map(|swarm| swarm.raft_id);
+            let assigned = desired.assignments.swarm.as_ref().map(|swarm| swarm.raft_id);
             assigned.is_some_and(|raft_id| raft_id != running.raft_id)
         };
         let is_demoted = async { desired.wait_for(has_other_role).await.is_ok() };
@@ -364,7 +372,7 @@ impl Setup {
             .channels
             .desired
             .borrow()
-            .items
+            .assignments
             .swarm
             .as_ref()
             .map_or(0, |swarm| swarm.generation);

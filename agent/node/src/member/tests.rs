@@ -64,7 +64,7 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
         data_path_address: String::new(),
         description: None,
         desired: DesiredState {
-            items: Arc::new(items),
+            assignments: Arc::new(items),
             ..DesiredState::default()
         },
     };

@@ -49,7 +49,7 @@ pub enum HostsError {
 pub fn create(
     dir: &Path,
     task: &TaskAssignment,
-    items: &Assignments,
+    assignments: &Assignments,
     remap: UsernsRemap,
 ) -> Result<Vec<(PathBuf, String)>, FileError> {
     fs::create_dir_all(dir).on_file("create", dir)?;
@@ -58,7 +58,7 @@ pub fn create(
         RESOLV_CONF,
         format_resolv_conf(RESOLVER, &resolv_conf::defaults()?, dns),
     )];
-    if etc_hosts::own_addresses(task, items).is_some() {
+    if etc_hosts::hostname_addresses(task, assignments).is_some() {
         files.push((HOSTS, String::new()));
     }
     // Root in a container may edit the files.
@@ -78,10 +78,10 @@ pub async fn fill_hosts(
     engine: &Engine,
     dir: &Path,
     task: &TaskAssignment,
-    items: &Assignments,
+    assignments: &Assignments,
     container_id: &str,
 ) -> Result<(), HostsError> {
-    let Some(addresses) = etc_hosts::own_addresses(task, items) else {
+    let Some(addresses) = etc_hosts::hostname_addresses(task, assignments) else {
         return Ok(());
     };
     let mut extra_hosts = task.spec.container.hosts.clone();

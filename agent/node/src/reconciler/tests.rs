@@ -86,7 +86,7 @@ impl Node {
     fn change(&self, change: impl FnOnce(&mut Assignments)) {
         self.channels
             .desired
-            .send_modify(|desired| change(Arc::make_mut(&mut desired.items)));
+            .send_modify(|desired| change(Arc::make_mut(&mut desired.assignments)));
     }
 
     fn edit(&self, id: &str, edit: impl FnOnce(&mut TaskAssignment)) {

@@ -79,7 +79,7 @@ pub struct Worker {
     pub pulls: Pulls,
     pub volumes: Preparer,
     /// Whether the Engine may have images of `skep test` or of the gateway.
-    pub may_have_own_images: Mutex<bool>,
+    pub may_have_builtin_images: Mutex<bool>,
     pub gateway: GatewayFiles,
     /// The create and start calls in flight. A node that leaves its swarm waits for them, so that its cleanup
     /// misses no container.
@@ -191,7 +191,7 @@ impl Worker {
         let mounts = spec.map_err(|error| rejected(error.to_string()))?.mounts;
         tokio::select! {
             biased;
-            prepared = self.volumes.prepare(&desired.items, task_id, &mounts) => {
+            prepared = self.volumes.prepare(&desired.assignments, task_id, &mounts) => {
                 prepared.map_err(|reason| Outcome::Retry { reason })
             }
             () = self.wait_until_cancelled(task_id) => Err(Outcome::Inspect(name)),
@@ -222,7 +222,7 @@ impl Worker {
             return Ok(());
         }
         if builtin_images::is_builtin(&spec.image) {
-            return self.make_own_image(&spec.image).await;
+            return self.ensure_builtin_image(&spec.image).await;
         }
         let auth = spec.registry_auth.as_deref();
         let pulled = tokio::select! {
@@ -292,9 +292,12 @@ impl Worker {
         if let Some(text) = network_conflict(task, desired) {
             return Err(rejected(text));
         }
-        let own = task.networks.iter().map(|n| predefined_name(&n.network_id));
-        if let Some(own) = own.collect::<Option<Vec<_>>>() {
-            context.networks = own.into_iter().map(|name| (name.to_string(), None)).collect();
+        let predefined = task.networks.iter().map(|n| predefined_name(&n.network_id));
+        if let Some(predefined) = predefined.collect::<Option<Vec<_>>>() {
+            context.networks = predefined
+                .into_iter()
+                .map(|name| (name.to_string(), None))
+                .collect();
             return Ok(context);
         }
         let Some(network) = self.network() else {
@@ -317,7 +320,7 @@ impl Worker {
             return Ok(context);
         }
         let dir = self.files.directory(&task.id);
-        let files = in_place(|| etc_files::create(&dir, task, &desired.items, self.engine.remap()));
+        let files = in_place(|| etc_files::create(&dir, task, &desired.assignments, self.engine.remap()));
         context.etc_files = files.map_err(|error| rejected(chain(&error)))?;
         Ok(context)
     }
@@ -329,10 +332,10 @@ impl Worker {
         attachment: &NetworkAttachment,
         desired: &DesiredState,
     ) -> Result<String, Outcome> {
-        let Some(item) = desired.items.networks.get(&attachment.network_id) else {
+        let Some(assignment) = desired.assignments.networks.get(&attachment.network_id) else {
             return Err(rejected(format!("network {} not found", attachment.network_id)));
         };
-        match network.ensure_local_network(item).await {
+        match network.ensure_local_network(assignment).await {
             Ok(id) => Ok(id),
             Err(error) if error.is_transient() => Err(Outcome::Retry {
                 reason: chain(&error),
@@ -399,7 +402,7 @@ impl Worker {
             return outcome;
         }
         let permit = self.limiter.acquire_for_start().await;
-        let swap = blocking_restore(&self.channels.desired.borrow().items, task_id);
+        let swap = blocking_restore(&self.channels.desired.borrow().assignments, task_id);
         if let Some(reason) = swap {
             return Outcome::Retry { reason };
         }
@@ -468,7 +471,8 @@ impl Worker {
         if let Some(network) = self.network() {
             etc_files::use_loopback_when_ready(&network, &dir, task);
         }
-        let filled = etc_files::fill_hosts(&self.engine, &dir, task, &desired.items, container_id).await;
+        let filled =
+            etc_files::fill_hosts(&self.engine, &dir, task, &desired.assignments, container_id).await;
         filled.map_err(|error| match error {
             HostsError::Engine(error) if error.status() == Some(404) => {
                 Outcome::Inspect(container_id.to_string())
@@ -549,7 +553,7 @@ impl Worker {
             loop {
                 tick.tick().await;
                 // If the process is gone, there is nothing to wait for.
-                let Ok(sockets) = sockets::of_process(pid).await else {
+                let Ok(sockets) = sockets::read_for_process(pid).await else {
                     return;
                 };
                 let all = ports.iter().all(|p| sockets.listening.contains(p));
@@ -568,7 +572,7 @@ impl Worker {
     }
 
     /// Waits until the task has no connections, for at most `remaining`. The container's own sockets show every connection, whether it came through a published port, a VIP or the task's own address. The flow tables do not, because only the client's node knows a VIP's flow. The first check is delayed by one interval, for connections that were in flight when the last node removed the task from its tables.
-    async fn drain(&self, task_id: &str, pid: i64, left: Millis) -> Outcome {
+    async fn drain(&self, task_id: &str, pid: i64, remaining: Millis) -> Outcome {
         let is_dropped = || {
             let desired = self.channels.desired.borrow();
             let task = desired.task(task_id);
@@ -577,14 +581,14 @@ impl Worker {
         let drained = async {
             loop {
                 tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
-                match sockets::of_process(pid).await {
+                match sockets::read_for_process(pid).await {
                     Ok(sockets) if sockets.open_connections > 0 && !is_dropped() => {}
                     // If the process is gone, there is nothing to wait for.
                     Ok(_) | Err(_) => return,
                 }
             }
         };
-        if tokio::time::timeout(Duration::from_millis(left), drained)
+        if tokio::time::timeout(Duration::from_millis(remaining), drained)
             .await
             .is_err()
         {
@@ -610,8 +614,8 @@ impl Worker {
 
     /// Builds a built-in image if it is missing. Builds are serialized, because a second build would untag
     /// the first image, which would then never be removed.
-    async fn make_own_image(&self, name: &str) -> Result<(), Outcome> {
-        let mut may_exist = self.may_have_own_images.lock().await;
+    async fn ensure_builtin_image(&self, name: &str) -> Result<(), Outcome> {
+        let mut may_exist = self.may_have_builtin_images.lock().await;
         *may_exist = true;
         let exists = self.engine.has_image(name).await;
         match exists.map_err(|e| engine_error_outcome(e, rejected))? {
@@ -625,14 +629,14 @@ impl Worker {
     }
 
     /// Removes the built-in images once their last container is gone.
-    async fn remove_own_images(&self) {
-        let mut may_exist = self.may_have_own_images.lock().await;
+    async fn remove_builtin_images(&self) {
+        let mut may_exist = self.may_have_builtin_images.lock().await;
         if !*may_exist {
             return;
         }
         let desired = self.channels.desired.borrow().clone();
         let is_needed = |name: &str| {
-            let mut tasks = desired.items.tasks.values();
+            let mut tasks = desired.assignments.tasks.values();
             tasks.any(|task| task.spec.container.image == name && !task.should_stop())
         };
         match self.engine.remove_builtin_images(is_needed).await {
@@ -646,7 +650,7 @@ impl Worker {
     async fn remove(&self, container_id: String) -> Outcome {
         match self.engine.remove(&container_id).await {
             Ok(()) => {
-                self.remove_own_images().await;
+                self.remove_builtin_images().await;
                 Outcome::Inspect(container_id)
             }
             Err(error) => Outcome::Retry {
@@ -665,7 +669,7 @@ fn network_conflict(task: &TaskAssignment, desired: &DesiredState) -> Option<Str
     }
     let is_ingress = |n: &NetworkAttachment| {
         desired
-            .items
+            .assignments
             .networks
             .get(&n.network_id)
             .is_some_and(|n| n.ingress)

@@ -47,7 +47,7 @@ impl Node {
         let connect = move |config: SessionConfig| {
             let ((events, heard), (sender, messages)) =
                 (mpsc::channel(QUEUE_CAPACITY), mpsc::channel(QUEUE_CAPACITY));
-            let first = config.hello;
+            let first = config.status;
             started
                 .send(Client {
                     first,
@@ -134,8 +134,8 @@ impl Client {
     async fn sent_messages(&mut self) -> Vec<String> {
         settle().await;
         let line = |message| match message {
-            NodeMessage::Hello(hello) if hello.is_unschedulable => format!("unable: {}", hello.message),
-            NodeMessage::Hello(hello) => format!("able: {}", hello.message),
+            NodeMessage::Status(hello) if hello.is_unschedulable => format!("unable: {}", hello.message),
+            NodeMessage::Status(hello) => format!("able: {}", hello.message),
             NodeMessage::Applied(index) => format!("applied {index}"),
             NodeMessage::Report(reports) => {
                 let status = &reports[0].status;
@@ -205,7 +205,7 @@ async fn the_node_greets_when_a_fact_changes() {
     assert_eq!(client.sent_messages().await, ["able: "]);
     node.channels.reporter().update(|condition| condition.mtu = 1450);
     settle().await;
-    let Ok(NodeMessage::Hello(hello)) = client.messages.try_recv() else {
+    let Ok(NodeMessage::Status(hello)) = client.messages.try_recv() else {
         panic!("no greeting");
     };
     assert_eq!((hello.description.unwrap().mtu, hello.newest_level), (1450, 3));
@@ -321,7 +321,7 @@ async fn the_node_keeps_what_it_hears_of_managers_and_of_the_log() {
         index: 9,
         signature: vec![1],
     };
-    client.send_event(SessionEvent::Seen(seen.clone())).await;
+    client.send_event(SessionEvent::CommitProof(seen.clone())).await;
     let file = SeenIndexFile::new(node.directory.path(), node.channels.writes.clone());
     assert_eq!(file.load(), Some(seen));
 }
@@ -368,7 +368,7 @@ fn a_node_whose_disk_hangs_follows_its_managers_in_the_end_and_says_so() {
             let_others_run().await;
         }
         assert_eq!(node.index(), 2);
-        let Ok(NodeMessage::Hello(hello)) = client.messages.try_recv() else {
+        let Ok(NodeMessage::Status(hello)) = client.messages.try_recv() else {
             panic!("no greeting");
         };
         assert!(hello.is_unschedulable && hello.message.contains("does not answer"));

@@ -140,13 +140,13 @@ impl Repository {
     /// Backs up all files of the volumes, or stores no backup at all. `metadata` supplies the timestamp, the
     /// node and the swarm.
     pub fn save(self, metadata: &Backup, dirs: &[VolumeDir]) -> Result<Backup, Error> {
-        let items = source::list(dirs)?;
+        let source_files = source::list(dirs)?;
         let damaged_packs = self.hide_damaged_packs()?;
         let shared = self.shared;
         shared.unread.store(
-            items
+            source_files
                 .iter()
-                .map(|item| 1 + usize::from(item.entry.kind.is_file()))
+                .map(|file| 1 + usize::from(file.entry.kind.is_file()))
                 .sum(),
             Ordering::SeqCst,
         );
@@ -165,7 +165,7 @@ impl Repository {
         // Size and timestamp do not reveal every change of a database file, so all files are read.
         (options.parent_opts.force, options.no_scan) = (true, true);
         let paths: Vec<PathBuf> = dirs.iter().map(|dir| backup_path(&dir.volume)).collect();
-        let files = Files(Arc::new(items), shared.clone());
+        let files = Files(Arc::new(source_files), shared.clone());
         let indexed = shared.check(match damaged_packs.is_empty() {
             true => self.inner.to_indexed_ids(),
             false => self.inner.to_indexed_ids_checked(),
@@ -426,15 +426,15 @@ impl ReadSource for Files {
     }
 
     fn entries(&self) -> Self::Iter {
-        let items = self.0.clone();
+        let files = self.0.clone();
         let shared = self.1.clone();
-        Box::new((0..items.len()).map_while(move |number| {
-            let item = &items[number];
+        Box::new((0..files.len()).map_while(move |number| {
+            let file = &files[number];
             shared.failure.get().is_none().then(|| {
-                let node = to_restic_node(item).map_err(|error| shared.fail(error))?;
+                let node = to_restic_node(file).map_err(|error| shared.fail(error))?;
                 shared.unread.fetch_sub(1, Ordering::SeqCst);
-                let path = item.path.clone();
-                let open = Some(UnopenedFile(item.clone(), shared.clone()));
+                let path = file.path.clone();
+                let open = Some(UnopenedFile(file.clone(), shared.clone()));
                 Ok(ReadSourceEntry { path, node, open })
             })
         }))
@@ -447,13 +447,13 @@ impl ReadSourceOpen for UnopenedFile {
     type Reader = Reader;
 
     fn open(self) -> RusticResult<Reader> {
-        let UnopenedFile(item, shared) = self;
-        let file = item.open().map_err(|error| shared.fail(error))?;
-        let remaining = item.entry.stamp.size;
+        let UnopenedFile(source, shared) = self;
+        let file = source.open().map_err(|error| shared.fail(error))?;
+        let remaining = source.entry.stamp.size;
         if remaining == 0 {
             shared.unread.fetch_sub(1, Ordering::SeqCst);
         }
-        let path = item.path;
+        let path = source.path;
         Ok(Reader {
             file,
             remaining,
@@ -492,12 +492,12 @@ impl Read for Reader {
 
 /// Converts a file to a restic node. Omits metadata that differs between two copies of the same file, so that
 /// unchanged directories take no new space.
-fn to_restic_node(item: &SourceFile) -> Result<Node, Error> {
-    let entry = &item.entry;
-    let attributes = item.attributes()?;
-    let device = item.entry.kind.device;
+fn to_restic_node(source: &SourceFile) -> Result<Node, Error> {
+    let entry = &source.entry;
+    let attributes = source.attributes()?;
+    let device = source.entry.kind.device;
     let unsupported = |reason| Error::Unsupported {
-        path: item.path.display().to_string(),
+        path: source.path.display().to_string(),
         reason,
     };
     let (kind, kind_bits) = match entry.kind.format {
@@ -548,7 +548,7 @@ fn to_restic_node(item: &SourceFile) -> Result<Node, Error> {
         }
     }
     Ok(Node::new_node(
-        item.path.file_name().unwrap_or_default(),
+        source.path.file_name().unwrap_or_default(),
         kind,
         meta,
     ))
@@ -583,9 +583,9 @@ fn to_attributes(meta: Metadata) -> Attributes {
         seconds: nanos.div_euclid(1_000_000_000) as i64,
         nanos: nanos.rem_euclid(1_000_000_000) as u32,
     };
-    let xattrs = meta.extended_attributes.into_iter().map(|one| Xattr {
-        name: one.name.into_bytes(),
-        value: one.value.unwrap_or_default(),
+    let xattrs = meta.extended_attributes.into_iter().map(|xattr| Xattr {
+        name: xattr.name.into_bytes(),
+        value: xattr.value.unwrap_or_default(),
     });
     Attributes {
         mode: mode & 0o777 | special.map(|(linux, _)| linux).sum::<u32>(),

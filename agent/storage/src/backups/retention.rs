@@ -43,15 +43,15 @@ pub fn expired<'a>(backups: &'a [Backup], swarm: &str, now: i64) -> Vec<&'a Back
             histories.entry((name, id)).or_default().push(backup);
         }
     }
-    let mut kept = BTreeSet::new();
+    let mut retained = BTreeSet::new();
     for history in histories.values() {
         for (count, period) in RETENTION_POLICY {
             let mut latest = history.clone();
             latest.dedup_by_key(|backup| period(backup.at));
-            kept.extend(latest.into_iter().take(count).map(|backup| &backup.id));
+            retained.extend(latest.into_iter().take(count).map(|backup| &backup.id));
         }
     }
-    old.retain(|backup| !kept.contains(&backup.id) && backup.at < now - KEEP_WITHIN);
+    old.retain(|backup| !retained.contains(&backup.id) && backup.at < now - KEEP_WITHIN);
     old
 }
 

@@ -66,18 +66,18 @@ impl SourceFile {
 
 /// Fails if the holes of all files exceed [`MAX_HOLE_BYTES`]. The error names the file with the most hole
 /// bytes.
-fn check_holes(items: &[SourceFile]) -> Result<(), Error> {
-    let holes = items
+fn check_holes(files: &[SourceFile]) -> Result<(), Error> {
+    let holes = files
         .iter()
         .map(SourceFile::hole_bytes)
         .collect::<Result<Vec<_>, _>>()?;
     let total = holes.iter().copied().fold(0, u64::saturating_add);
-    match items.iter().zip(holes).max_by_key(|(_, bytes)| *bytes) {
-        Some((item, bytes)) if total > MAX_HOLE_BYTES => Err(Error::Backup(format!(
+    match files.iter().zip(holes).max_by_key(|(_, bytes)| *bytes) {
+        Some((file, bytes)) if total > MAX_HOLE_BYTES => Err(Error::Backup(format!(
             "sparse files have {} GiB of holes, and a backup reads at most {} GiB: shrink or remove {} ({} GiB of holes), or give its service the label skep.volume.backup=off",
             total >> 30,
             MAX_HOLE_BYTES >> 30,
-            path::display(item.path.as_os_str().as_bytes()),
+            path::display(file.path.as_os_str().as_bytes()),
             bytes >> 30
         ))),
         _ => Ok(()),
@@ -86,12 +86,12 @@ fn check_holes(items: &[SourceFile]) -> Result<(), Error> {
 
 /// Lists all files of the volumes. Each directory is followed by its contents, sorted by name.
 pub fn list(dirs: &[VolumeDir]) -> Result<Vec<SourceFile>, Error> {
-    let mut items = Vec::new();
+    let mut files = Vec::new();
     for dir in dirs {
         let root = Arc::new(RootDir::open(&dir.dir, "node")?);
         let base = backup_path(&dir.volume);
         let (tree, _) = scan(&root, Options::default().memory, || Ok(()))?;
-        items.extend(tree.into_iter().map(|(relative_path, entry)| SourceFile {
+        files.extend(tree.into_iter().map(|(relative_path, entry)| SourceFile {
             path: match relative_path.is_empty() {
                 true => base.clone(),
                 false => base.join(OsStr::from_bytes(&relative_path)),
@@ -101,13 +101,13 @@ pub fn list(dirs: &[VolumeDir]) -> Result<Vec<SourceFile>, Error> {
             relative_path,
         }));
     }
-    check_holes(&items)?;
-    items.sort_by(|one, other| one.path.cmp(&other.path));
-    match items.windows(2).find(|pair| pair[0].path == pair[1].path) {
+    check_holes(&files)?;
+    files.sort_by(|file, other| file.path.cmp(&other.path));
+    match files.windows(2).find(|pair| pair[0].path == pair[1].path) {
         Some(pair) => Err(Error::Backup(format!(
             "{} lies in two volumes: name only the outer folder",
             pair[0].path.display()
         ))),
-        None => Ok(items),
+        None => Ok(files),
     }
 }

@@ -89,12 +89,12 @@ impl BlockHashes {
 
     /// Updates the hashes after an `ftruncate`. Both sizes are in bytes.
     pub fn resize(&mut self, from: u64, to: u64) {
-        let kept = from.min(to);
-        self.clear(kept.div_ceil(SPAN_SIZE)..u64::MAX);
-        let Some(hashes) = self.0.get_mut(&(kept / SPAN_SIZE)) else {
+        let common_size = from.min(to);
+        self.clear(common_size.div_ceil(SPAN_SIZE)..u64::MAX);
+        let Some(hashes) = self.0.get_mut(&(common_size / SPAN_SIZE)) else {
             return;
         };
-        let rest = (kept % SPAN_SIZE) as usize;
+        let rest = (common_size % SPAN_SIZE) as usize;
         hashes.truncate(rest.div_ceil(BLOCK_SIZE));
         // The block at the boundary was truncated, or extended with zeros.
         if let Some(boundary) = hashes.get_mut(rest / BLOCK_SIZE).filter(|hash| **hash != HOLE) {
@@ -133,15 +133,15 @@ pub enum BlockContent {
 pub fn differences(old: &[Hash], new: &[Hash]) -> Vec<(Range<usize>, BlockContent)> {
     let mut runs: Vec<(Range<usize>, BlockContent)> = Vec::new();
     for (block, &hash) in new.iter().enumerate() {
-        let fill = match hash {
+        let content = match hash {
             _ if hash == old.get(block).copied().unwrap_or(HOLE) => continue,
             HOLE => BlockContent::Hole,
             _ if hash == *ZEROS => BlockContent::Zeros,
             _ => BlockContent::Data,
         };
         match runs.last_mut() {
-            Some((run, last)) if run.end == block && *last == fill => run.end += 1,
-            _ => runs.push((block..block + 1, fill)),
+            Some((run, last)) if run.end == block && *last == content => run.end += 1,
+            _ => runs.push((block..block + 1, content)),
         }
     }
     runs

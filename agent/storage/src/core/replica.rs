@@ -81,19 +81,19 @@ impl Replica {
     }
 
     /// Adds a name from the target's list.
-    pub fn add_name(&mut self, path: Vec<u8>, have: ListEntry) -> Result<(), Error> {
-        self.account_memory(name_memory(&path) + have.kind.target.len() as u64, 0)?;
-        if have.file > self.files.len() as u64 || i64::try_from(have.size).is_err() {
+    pub fn add_name(&mut self, path: Vec<u8>, listed: ListEntry) -> Result<(), Error> {
+        self.account_memory(name_memory(&path) + listed.kind.target.len() as u64, 0)?;
+        if listed.file > self.files.len() as u64 || i64::try_from(listed.size).is_err() {
             return Err(Error::Protocol("the number or size of a file is out of range"));
         }
-        if have.file == self.files.len() as u64 {
+        if listed.file == self.files.len() as u64 {
             self.files.push(File {
-                kind: have.kind,
-                size: have.size,
+                kind: listed.kind,
+                size: listed.size,
                 ..File::default()
             });
         }
-        self.names.insert(path, have.file as usize);
+        self.names.insert(path, listed.file as usize);
         Ok(())
     }
 

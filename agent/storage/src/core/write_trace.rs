@@ -154,8 +154,8 @@ impl WriteLog {
                     && has_capacity
                     && self.warmup_until <= now =>
             {
-                let known = self.unfinished.entry(bytes.end).or_insert((bytes.start, now));
-                *known = (known.0.min(bytes.start), now);
+                let entry = self.unfinished.entry(bytes.end).or_insert((bytes.start, now));
+                *entry = (entry.0.min(bytes.start), now);
             }
             Change::Ended(bytes) => {
                 self.mark_dirty(bytes, now);
@@ -170,8 +170,8 @@ impl WriteLog {
 
     fn mark_dirty(&mut self, bytes: &Range<u64>, now: Duration) {
         for (span, bits) in bitmap_entries(bytes) {
-            let known = self.spans.entry(span).or_default();
-            *known = (known.0 | bits, now);
+            let entry = self.spans.entry(span).or_default();
+            *entry = (entry.0 | bits, now);
         }
     }
 

@@ -60,25 +60,25 @@ pub async fn run_cancellable<T: Send + 'static>(
 
 /// Starts the I/O task for a stream.
 pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Connection, IoTask) {
-    let (outgoing, mut to_write) = mpsc::channel(QUEUE_CAPACITY);
-    let (was_read, incoming) = mpsc::channel(QUEUE_CAPACITY);
-    let (report, failure) = watch::channel(None);
+    let (outgoing, mut outgoing_rx) = mpsc::channel(QUEUE_CAPACITY);
+    let (incoming_tx, incoming) = mpsc::channel(QUEUE_CAPACITY);
+    let (failure_tx, failure) = watch::channel(None);
     let task = tokio::spawn(async move {
         let (reader, writer) = tokio::io::split(stream);
         let mut reading = pin!(async {
-            let Err(error) = read_frames(BufReader::with_capacity(BUFFER_SIZE, reader), &was_read).await;
+            let Err(error) = read_frames(BufReader::with_capacity(BUFFER_SIZE, reader), &incoming_tx).await;
             error
         });
         let error = tokio::select! {
             error = &mut reading => error,
-            written = write_frames(BufWriter::with_capacity(BUFFER_SIZE, writer), &mut to_write) => match written {
+            written = write_frames(BufWriter::with_capacity(BUFFER_SIZE, writer), &mut outgoing_rx) => match written {
                 Ok(()) => reading.await,
                 // The peer may have sent the reason why it closed the connection.
                 Err(error) => timeout(LINGER_TIMEOUT, reading).await.unwrap_or_else(|_| connection_error(&error)),
             },
         };
         // The queues close after this line, so a thread that finds them closed can also read the error.
-        report.send_replace(Some(error));
+        failure_tx.send_replace(Some(error));
     });
     let conn = Connection {
         outgoing,

@@ -96,7 +96,7 @@ pub fn read(
     dir: &RootDir,
     jobs: &[Job],
     threads: usize,
-    visit: impl Fn(&Job, Chunk) -> Result<(), Error> + Sync,
+    on_chunk: impl Fn(&Job, Chunk) -> Result<(), Error> + Sync,
 ) -> Result<(), Error> {
     let next = AtomicUsize::new(0);
     let failure = OnceLock::new();
@@ -106,7 +106,7 @@ pub fn read(
             .get(next.fetch_add(1, Ordering::Relaxed))
             .filter(|_| failure.get().is_none())
         {
-            if let Err(error) = read_job(dir, job, &mut buffer, |chunk| visit(job, chunk)) {
+            if let Err(error) = read_job(dir, job, &mut buffer, |chunk| on_chunk(job, chunk)) {
                 failure.get_or_init(|| error);
             }
         }
@@ -150,7 +150,7 @@ fn read_job(
     dir: &RootDir,
     job: &Job,
     buffer: &mut [u8],
-    visit: impl Fn(Chunk) -> Result<(), Error>,
+    on_chunk: impl Fn(Chunk) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let failed = dir.error("read", job.path);
     let opened = match job.snapshot {
@@ -158,7 +158,7 @@ fn read_job(
         None => none_if_changed(open(dir, job.path, job.entry)).map_err(&failed)?,
     };
     let Some(file) = job.snapshot.or(opened.as_ref()) else {
-        return visit(Chunk::Gone);
+        return on_chunk(Chunk::Gone);
     };
     let mut extents = Extents { file, current: 0..0 };
     let mut read = |spans: Range<u64>, bits: u64| {
@@ -167,13 +167,13 @@ fn read_job(
             let start = number * SPAN_SIZE;
             let first_with_data = (extents.next_data(start).map_err(&failed)? / SPAN_SIZE).min(spans.end);
             if first_with_data > number {
-                visit(Chunk::Holes(number..first_with_data))?;
+                on_chunk(Chunk::Holes(number..first_with_data))?;
                 number = first_with_data;
                 continue;
             }
             let data = &mut buffer[..(job.entry.stamp.size - start).min(SPAN_SIZE) as usize];
             let hashes = read_span(&mut extents, start, data, bits).map_err(&failed)?;
-            visit(Chunk::Span {
+            on_chunk(Chunk::Span {
                 number,
                 data,
                 hashes: &hashes,
@@ -196,12 +196,12 @@ fn read_span(extents: &mut Extents, start: u64, data: &mut [u8], bits: u64) -> R
     let mut hashes = Vec::new();
     while hashes.len() < count {
         let first = hashes.len();
-        let wanted = (bits >> first).trailing_ones() as usize;
-        if wanted == 0 {
+        let run_length = (bits >> first).trailing_ones() as usize;
+        if run_length == 0 {
             hashes.push(UNREAD);
             continue;
         }
-        let end = data.len().min((first + wanted) * BLOCK_SIZE);
+        let end = data.len().min((first + run_length) * BLOCK_SIZE);
         let run = &mut data[first * BLOCK_SIZE..end];
         read_at(extents.file, run, start + (first * BLOCK_SIZE) as u64)?;
         for block in run.chunks(BLOCK_SIZE) {

@@ -180,8 +180,9 @@ impl Handle {
 
     /// Fails with `ESTALE` unless this is the same file as the scanned entry.
     pub fn ensure_same(self, scanned: &Entry) -> Result<Self> {
-        let now = self.stat()?;
-        let is_same = now.stamp.inode == scanned.stamp.inode && now.kind.format == scanned.kind.format;
+        let current = self.stat()?;
+        let is_same =
+            current.stamp.inode == scanned.stamp.inode && current.kind.format == scanned.kind.format;
         if is_same { Ok(self) } else { Err(Errno::STALE) }
     }
 

@@ -13,13 +13,13 @@ const BATCH_SIZE: usize = 1024;
 /// Returns the paths that cannot be read, or for which `is_unchanged` is false, in any order. The input should be sorted by path, because adjacent paths share the lookup of their directory.
 pub fn changed<'a, T: Sync>(
     dir: &RootDir,
-    known: &[(&'a [u8], T)],
+    expected_entries: &[(&'a [u8], T)],
     is_unchanged: impl Fn(&T, &Entry) -> bool + Sync,
 ) -> Vec<&'a [u8]> {
-    let batches = Mutex::new(known.chunks(BATCH_SIZE));
+    let batches = Mutex::new(expected_entries.chunks(BATCH_SIZE));
     let next_batch = || batches.lock().next();
     let changed = Mutex::new(Vec::new());
-    threads::run(threads::max().min(known.len() / BATCH_SIZE), || {
+    threads::run(threads::max().min(expected_entries.len() / BATCH_SIZE), || {
         let mut directory_path: &[u8] = b"";
         let mut directory = dir.resolve(directory_path);
         for (path, expected) in std::iter::from_fn(next_batch).flatten() {

@@ -108,7 +108,9 @@ impl Watch {
         let buffer = vec![1; 8192];
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let page = &buffer[buffer.as_ptr().align_offset(4096)..][..4096];
-        let open = |more| rustix::fs::openat(dir.root(), ".", flags | more, Mode::RUSR).map(File::from);
+        let open = |extra_flags| {
+            rustix::fs::openat(dir.root(), ".", flags | extra_flags, Mode::RUSR).map(File::from)
+        };
         let files = [
             open(OFlags::empty())?,
             open(OFlags::DIRECT)?,

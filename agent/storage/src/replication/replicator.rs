@@ -46,12 +46,12 @@ impl Replicator {
             is_current: false,
         };
         let mut driver = Driver::new(stream, dirs);
-        let learn = |all: &mut SessionGroup, conn: &Connection| {
+        let receive_listings = |all: &mut SessionGroup, conn: &Connection| {
             all.sessions
                 .iter_mut()
                 .try_for_each(|one| one.receive_listing(conn))
         };
-        driver.run(learn).await?;
+        driver.run(receive_listings).await?;
         Ok(Self(driver))
     }
 
@@ -115,16 +115,16 @@ impl SessionGroup {
 
     fn send_changes(&mut self, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
         let start = Instant::now();
-        let mut all = PassStats::default();
+        let mut total = PassStats::default();
         self.for_each_session(conn, |session| {
             let pass = session.send_changes(conn, mode)?;
-            (all.read, all.sent) = (all.read + pass.read, all.sent + pass.sent);
-            all.compared += pass.compared;
-            all.mounts.extend(pass.mounts);
+            (total.read, total.sent) = (total.read + pass.read, total.sent + pass.sent);
+            total.compared += pass.compared;
+            total.mounts.extend(pass.mounts);
             Ok(())
         })?;
-        all.took = start.elapsed();
-        Ok(all)
+        total.took = start.elapsed();
+        Ok(total)
     }
 
     fn live_pass(&mut self, conn: &Connection) -> Result<PassStats, Error> {

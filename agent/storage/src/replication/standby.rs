@@ -86,7 +86,7 @@ fn receive_changes(
         conn.check()?;
         let needs_response = matches!(body, Body::Sync(()) | Body::Commit(_));
         handle_message(store, dirs, &mut dir, &path, body)?;
-        status.send_if_modified(|known| std::mem::replace(known, store.status()) != store.status());
+        status.send_if_modified(|current| std::mem::replace(current, store.status()) != store.status());
         if needs_response {
             conn.send(b"", Body::Synced(()))?;
         }

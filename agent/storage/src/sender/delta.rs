@@ -118,8 +118,8 @@ pub fn check_unchanged(dir: &RootDir, rest: Option<&Replica>, tree: &Tree) -> Re
     let sent = tree
         .iter()
         .map(|(path, entry)| (path.as_slice(), Some(&entry.stamp)));
-    let known = Vec::from_iter(unchanged.chain(sent));
-    let changed = stamps::changed(dir, &known, |stamp, entry| *stamp == Some(&entry.stamp));
+    let expected = Vec::from_iter(unchanged.chain(sent));
+    let changed = stamps::changed(dir, &expected, |stamp, entry| *stamp == Some(&entry.stamp));
     changed.into_iter().min().map(still_written).map_or(Ok(()), Err)
 }
 

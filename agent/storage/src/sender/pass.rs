@@ -93,7 +93,7 @@ impl Session {
         RootDir::open(&self.location, "source")?;
         loop {
             match conn.receive()? {
-                (path, Body::ListEntry(have)) => self.replica.add_name(path, have)?,
+                (path, Body::ListEntry(entry)) => self.replica.add_name(path, entry)?,
                 (_, Body::Hashes(hashes)) => self.replica.add_hashes(&hashes)?,
                 (_, Body::Listed(())) => return Ok(()),
                 _ => return Err(Error::Protocol("it is no part of a list of files")),
@@ -198,8 +198,8 @@ impl Session {
             // changes.
             changes: &self.tracking.changes(dir),
         };
-        let may_wait = mode == Mode::Frozen && dir.has_reliable_stamps();
-        let snapshots = may_wait.then_some(&mut self.snapshots);
+        let may_snapshot = mode == Mode::Frozen && dir.has_reliable_stamps();
+        let snapshots = may_snapshot.then_some(&mut self.snapshots);
         let read = transfer.send(&mut self.delta, &tree, None, snapshots)?;
         let needs_rescan = !barrier.is_some_and(|time| delta::is_older(&tree, time));
         delta::check_unchanged(dir, needs_rescan.then_some(&self.replica), &tree)?;

@@ -19,21 +19,21 @@ pub struct Job {
     pub clock: Clock,
     pub freezer: Freezer,
     pub scratch: Scratch,
-    pub item: watch::Receiver<VolumeJobAssignment>,
+    pub assignment: watch::Receiver<VolumeJobAssignment>,
     /// The job's status. Its newest value is sent to the managers.
     pub report: watch::Sender<ReportVolumeJob>,
 }
 
 impl Job {
-    pub fn new(context: &NodeContext, item: watch::Receiver<VolumeJobAssignment>) -> Job {
-        let job = item.borrow().job.clone();
+    pub fn new(context: &NodeContext, assignment: watch::Receiver<VolumeJobAssignment>) -> Job {
+        let job = assignment.borrow().job.clone();
         Job {
             store: Store::new(context),
             context: context.clone(),
             clock: context.clock.clone(),
             freezer: Freezer::new(context),
             scratch: Scratch::for_job(&context.state_dir, &job.id),
-            item,
+            assignment,
             report: watch::Sender::new(ReportVolumeJob {
                 id: job.id,
                 phase: job.phase,
@@ -42,8 +42,8 @@ impl Job {
         }
     }
 
-    pub fn item(&self) -> VolumeJobAssignment {
-        self.item.borrow().clone()
+    pub fn assignment(&self) -> VolumeJobAssignment {
+        self.assignment.borrow().clone()
     }
 
     /// Reports that a new step has begun, and resets the progress.
@@ -63,7 +63,7 @@ impl Job {
             .context
             .desired
             .borrow()
-            .items
+            .assignments
             .repositories
             .values()
             .next()

@@ -56,7 +56,7 @@ pub fn volumes(
     now: Timestamp,
 ) -> anyhow::Result<Vec<VolumeRecord>> {
     let mut swarms = unknown_volumes(state, backups, now);
-    let own = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
+    let cluster_id = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
     let lines: String = swarms
         .iter()
         .map(|(id, volumes)| describe(id, volumes, backups, now))
@@ -69,7 +69,7 @@ pub fn volumes(
         },
         None => {
             ensure!(
-                swarms.keys().all(|id| *id == own),
+                swarms.keys().all(|id| *id == cluster_id),
                 "the repository has backups of other swarms:{lines}\nAdd --recover ID to take over the volumes of one, or --recover {NONE}"
             );
             Ok(Vec::new())
@@ -78,12 +78,12 @@ pub fn volumes(
 }
 
 fn describe(id: &str, volumes: &[VolumeRecord], backups: &[Backup], now: Timestamp) -> String {
-    let own = || {
+    let swarm_backups = || {
         backups
             .iter()
             .filter(|backup| backup.swarm == id && backup.at <= now)
     };
-    let [first, last] = [own().next(), own().next_back()]
+    let [first, last] = [swarm_backups().next(), swarm_backups().next_back()]
         .map(|backup| format_age((now - backup.map_or(now, |backup| backup.at)) / SECOND));
     let hosts = BTreeSet::from_iter(volumes.iter().map(|volume| volume.hostname.as_str()));
     format!(
@@ -100,9 +100,9 @@ pub fn summary(state: &ClusterState, volumes: &[VolumeRecord], now: Timestamp) -
         let name = &volume.name;
         let backup = volume.backup.as_ref()?;
         let id = backup.short_id();
-        let old = format_age((now - backup.at) / SECOND);
+        let age = format_age((now - backup.at) / SECOND);
         if state.volumes.contains_key(&volume.id) {
-            return Some(format!("{name} of {}: backup {id}, {old} old", volume.hostname));
+            return Some(format!("{name} of {}: backup {id}, {age} old", volume.hostname));
         }
         // A volume that was removed and recreated is superseded by the newer one.
         let successor = lookup::successor(state, volume)?;

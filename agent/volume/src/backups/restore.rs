@@ -36,12 +36,12 @@ trait Steps: Sync {
 }
 
 pub async fn run(job: &Job) -> Result<String, VolumeError> {
-    restore(job, &job.item, &job.report).await
+    restore(job, &job.assignment, &job.report).await
 }
 
 async fn restore(
     steps: &impl Steps,
-    item: &watch::Receiver<VolumeJobAssignment>,
+    assignment: &watch::Receiver<VolumeJobAssignment>,
     report: &watch::Sender<ReportVolumeJob>,
 ) -> Result<String, VolumeError> {
     let mut is_fetched = false;
@@ -56,15 +56,17 @@ async fn restore(
                     report.status.done_bytes = 0;
                 });
             }
-            until(item, |item| item.may_swap).await;
+            until(assignment, |assignment| assignment.may_swap).await;
             steps.swap().await
         };
         match attempt.await {
-            Ok(kept) if kept.is_empty() => return Ok("restored; there was no data before".to_string()),
-            Ok(kept) => {
+            Ok(retained) if retained.is_empty() => {
+                return Ok("restored; there was no data before".to_string());
+            }
+            Ok(retained) => {
                 return Ok(format!(
                     "restored; the data from before is kept as {}",
-                    kept.join(", ")
+                    retained.join(", ")
                 ));
             }
             // If the marker files cannot be read, assume that the swap has begun.
@@ -112,7 +114,7 @@ impl Steps for Job {
 }
 
 async fn fetch(job: &Job) -> Result<(), VolumeError> {
-    let requested = job.item().job;
+    let requested = job.assignment().job;
     let mut volumes = Vec::new();
     job.report_step(if requested.recovery_point.is_some() {
         "fetching the copy"
@@ -134,8 +136,8 @@ async fn fetch(job: &Job) -> Result<(), VolumeError> {
             .await?
         }
     }
-    let items = job.context.desired.borrow().items.clone();
-    ensure_no_symlink_mounts(&items, &dirs)?;
+    let assignments = job.context.desired.borrow().assignments.clone();
+    ensure_no_symlink_mounts(&assignments, &dirs)?;
     for paths in job.scratch.all_paths()? {
         in_place(|| disk::replace(&paths.complete_marker(), b""))
             .on_file("write", paths.complete_marker())?;
@@ -144,7 +146,7 @@ async fn fetch(job: &Job) -> Result<(), VolumeError> {
 }
 
 async fn swap(job: &Job) -> Result<Vec<String>, VolumeError> {
-    let requested = job.item().job;
+    let requested = job.assignment().job;
     let store = &job.store;
     let all_paths = job.scratch.all_paths()?;
     for (volume, paths) in requested.volumes.iter().zip(&all_paths) {
@@ -153,16 +155,16 @@ async fn swap(job: &Job) -> Result<Vec<String>, VolumeError> {
     if let Some(mark) = all_paths.first().map(swap_marker) {
         in_place(|| disk::replace(&mark, b"")).on_file("write", &mark)?;
     }
-    let mut kept = Vec::new();
+    let mut retained = Vec::new();
     for (volume, paths) in requested.volumes.iter().zip(&all_paths) {
         let name = RetainReason::Replaced.name_at(volume, requested.created_at);
         if in_place(|| exists(&paths.incoming_dir()))? {
             store.retain_as(volume, &paths.live, &name).await?;
             in_place(|| rename(&paths.incoming_dir(), &paths.live))?;
         }
-        kept.extend(store.non_empty_dir(&name).await?.map(|_| name));
+        retained.extend(store.non_empty_dir(&name).await?.map(|_| name));
     }
-    Ok(kept)
+    Ok(retained)
 }
 
 #[cfg(test)]

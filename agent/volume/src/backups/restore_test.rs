@@ -9,7 +9,7 @@ use bollard::models::{
 };
 use skep_common::blocking::in_place;
 use skep_docker::engine::EngineError;
-use skep_docker::engine::backups::service_of;
+use skep_docker::engine::backups::service_id;
 use skep_docker::engine::create::CreateParams;
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_storage::backups::VolumeDir;
@@ -30,7 +30,7 @@ pub fn container_name(job_id: &str) -> String {
 }
 
 pub async fn run(job: &Job) -> Result<String, VolumeError> {
-    let requested = job.item().job;
+    let requested = job.assignment().job;
     let engine = &job.store.engine;
     let mut volumes = Vec::new();
     let name = container_name(&requested.id);
@@ -53,9 +53,9 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
                 .collect::<Vec<PathBuf>>(),
         )
         .await?;
-    tasks.retain(|container| service_of(container).is_some());
-    tasks.sort_by(|one, other| service_of(one).cmp(&service_of(other)));
-    tasks.dedup_by(|one, other| service_of(one) == service_of(other));
+    tasks.retain(|container| service_id(container).is_some());
+    tasks.sort_by(|a, b| service_id(a).cmp(&service_id(b)));
+    tasks.dedup_by(|a, b| service_id(a) == service_id(b));
     if tasks.is_empty() {
         return Err(VolumeError::permanent(
             "no task runs on the volume, so there is no container to take as a model",

@@ -37,7 +37,7 @@ const MAX_RESPONSE_BYTES: usize = 1 << 30;
 const TYPICAL_RESPONSE_BYTES: u64 = 8 << 20;
 
 pub struct S3 {
-    item: RepositoryAssignment,
+    config: RepositoryAssignment,
     bucket: Bucket,
     /// The key prefix. It is empty or ends with a slash.
     prefix: String,
@@ -117,23 +117,23 @@ fn parse_page(xml: &str) -> Option<Page> {
 
 impl S3 {
     /// The [`Storage`] methods must be called from threads outside `runtime`.
-    pub fn new(item: &RepositoryAssignment, runtime: Handle) -> Result<S3, String> {
-        let location = &item.location;
+    pub fn new(config: &RepositoryAssignment, runtime: Handle) -> Result<S3, String> {
+        let location = &config.location;
         let (name, prefix) = parse_location(location).ok_or_else(|| {
             format!("{location:?} is neither an absolute path nor s3://BUCKET/PREFIX with letters, digits, dots, dashes and underscores")
         })?;
-        let bucket = Url::parse(&item.endpoint)
+        let bucket = Url::parse(&config.endpoint)
             .ok()
-            .filter(|url| url.path() == "/" && !item.endpoint.contains(['@', '?']))
-            .and_then(|url| Bucket::new(url, UrlStyle::Path, name, item.region.clone()).ok())
+            .filter(|url| url.path() == "/" && !config.endpoint.contains(['@', '?']))
+            .and_then(|url| Bucket::new(url, UrlStyle::Path, name, config.region.clone()).ok())
             .ok_or("the endpoint must look like https://HOST or https://HOST:PORT")?;
-        let roots = Some(item.roots.as_bytes()).filter(|roots| !roots.is_empty());
+        let roots = Some(config.roots.as_bytes()).filter(|roots| !roots.is_empty());
         let client = http_client::client(roots).and_then(|builder| Ok(builder.build()?));
         Ok(S3 {
-            item: item.clone(),
+            config: config.clone(),
             bucket,
             prefix,
-            credentials: Provider::new(item),
+            credentials: Provider::new(config),
             client: client.map_err(|error| chain(&error))?,
             runtime,
         })
@@ -212,7 +212,7 @@ impl S3 {
             true => ". Give the server's root certificate to 'skep volume repository' with --ca-file",
             false => "",
         };
-        format!("cannot reach {}: {reason}{hint}", self.item.endpoint)
+        format!("cannot reach {}: {reason}{hint}", self.config.endpoint)
     }
 
     /// Only the error's code and message are shown, because some servers also quote the request.
@@ -235,7 +235,7 @@ impl S3 {
             }
             (_, message) => message,
         };
-        format!("cannot {action} in {}: {reason} ({code})", self.item.location)
+        format!("cannot {action} in {}: {reason} ({code})", self.config.location)
     }
 
     /// Deletes an object. Returns `None` if the key has no permission to delete.
@@ -250,7 +250,7 @@ impl S3 {
 
 impl Storage for S3 {
     fn location(&self) -> String {
-        self.item.location.clone()
+        self.config.location.clone()
     }
 
     fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String> {
@@ -269,9 +269,9 @@ impl Storage for S3 {
                 return Err(self.error_message(&format!("list {dir}"), status, &body));
             }
             let listed = parse_page(&String::from_utf8_lossy(&body));
-            let (more, next) = listed
-                .ok_or_else(|| format!("{} does not answer with a list of files", self.item.endpoint))?;
-            files.extend(more);
+            let (page, next) = listed
+                .ok_or_else(|| format!("{} does not answer with a list of files", self.config.endpoint))?;
+            files.extend(page);
             match next {
                 Some(next) => token = Some(next),
                 None => return Ok(files),
@@ -288,7 +288,7 @@ impl Storage for S3 {
         if status.is_success() && length.is_none_or(|length| length == body.len() as u64) {
             Ok(Some(body.into()))
         } else if status.is_success() {
-            Err(format!("{name} in {} has the wrong length", self.item.location))
+            Err(format!("{name} in {} has the wrong length", self.config.location))
         } else if ErrorResponse::parse(&body).code.as_deref() == Some("NoSuchKey") {
             Ok(None)
         } else {
@@ -308,7 +308,7 @@ impl Storage for S3 {
 
     fn remove(&self, name: &str) -> Result<(), String> {
         self.delete(name)?
-            .ok_or_else(|| format!("the key may not remove {name} in {}", self.item.location))
+            .ok_or_else(|| format!("the key may not remove {name} in {}", self.config.location))
     }
 
     /// Checks the permission by deleting a file that does not exist.

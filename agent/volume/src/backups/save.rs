@@ -8,8 +8,8 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, HealthConfig};
 use futures_util::future::{join_all, try_join_all};
 use skep_common::blocking::in_place;
-use skep_docker::engine::backups::{hidden_volume, service_of};
-use skep_orchestrator::volume_data::backup_labels::{BEFORE, PAUSE};
+use skep_docker::engine::backups::{hidden_volume, service_id};
+use skep_orchestrator::volume_data::backup_labels::{MAX_PAUSE, PRE_BACKUP_COMMAND};
 use skep_storage::backups::{Backup, Identity, VolumeDir};
 use skep_storage::worker::Sender;
 use skep_storage::{Error, Options, Progress};
@@ -35,7 +35,7 @@ const MAX_COPY_ATTEMPTS: usize = 3;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(job: &Job) -> Result<String, VolumeError> {
-    let item = job.item();
+    let assignment = job.assignment();
     let volumes = local_volumes(job).await?;
     let mut records = Vec::new();
     for (name, _) in &volumes {
@@ -61,7 +61,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
     let (at, pause) = copied?;
     let mut identities = Vec::new();
     for record in records {
-        let marker = record_backup(&job.store, &record, item.job.number).await?;
+        let marker = record_backup(&job.store, &record, assignment.job.number).await?;
         identities.push(Identity {
             name: marker.name,
             id: marker.id,
@@ -73,7 +73,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
     job.report_step("storing the backup");
     let backup = Backup {
         at,
-        node: item.node_name,
+        node: assignment.node_name,
         identities,
         swarm: job.context.cluster_id.clone(),
         ..Backup::default()
@@ -109,7 +109,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
 async fn local_volumes(job: &Job) -> Result<Vec<(String, PathBuf)>, VolumeError> {
     let store = &job.store;
     let mut volumes = Vec::new();
-    for volume in job.item().job.volumes {
+    for volume in job.assignment().job.volumes {
         let found = store.find_readable(&volume).await?;
         let found = found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
         if found.is_local {
@@ -137,18 +137,18 @@ async fn writers(
 
 /// Runs the command of the label `skep.volume.before` in each task that writes to the volumes.
 async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeError> {
-    let commands = job.item().before;
+    let commands = job.assignment().before;
     for container in writers(job, volumes).await? {
         let (Some(command), Some(id)) = (
-            service_of(&container).and_then(|id| commands.get(id)),
+            service_id(&container).and_then(|id| commands.get(id)),
             &container.id,
         ) else {
             continue;
         };
-        job.report_step(&format!("running {BEFORE}"));
+        job.report_step(&format!("running {PRE_BACKUP_COMMAND}"));
         let timed_out = |_| {
             VolumeError::permanent(format!(
-                "{BEFORE} took more than {} h",
+                "{PRE_BACKUP_COMMAND} took more than {} h",
                 DUMP_TIMEOUT.as_secs() / 3600
             ))
         };
@@ -157,7 +157,7 @@ async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeErro
             .map_err(timed_out)??;
         if code != 0 {
             return Err(VolumeError::permanent(format!(
-                "{BEFORE} ended with the exit code {code}: {errors}"
+                "{PRE_BACKUP_COMMAND} ended with the exit code {code}: {errors}"
             )));
         }
     }
@@ -181,8 +181,8 @@ async fn copy(
     for ((volume, live), dir) in volumes.iter().zip(dirs) {
         let ((near, far), (progress, counter)) =
             (tokio::io::duplex(1 << 20), watch::channel(Progress::default()));
-        let folder = in_place(|| transfer_path(volume, live))?;
-        starts.push(TRANSFER.start_sender(near, folder, options, progress));
+        let source_dir = in_place(|| transfer_path(volume, live))?;
+        starts.push(TRANSFER.start_sender(near, source_dir, options, progress));
         receivers.push(TRANSFER.receive(far, dir.dir.clone(), options));
         counters.push(counter);
     }
@@ -233,7 +233,7 @@ async fn last_pass(
         .filter_map(max_safe_freeze)
         .fold(DEFAULT_MAX_PAUSE, Duration::min);
     let freezer_files = freezer_files_of(&containers)?;
-    if let Ok(nanos @ 1..) = u64::try_from(job.item().max_pause) {
+    if let Ok(nanos @ 1..) = u64::try_from(job.assignment().max_pause) {
         limit = Duration::from_nanos(nanos);
     }
     let pass = async {
@@ -250,7 +250,7 @@ async fn last_pass(
     match job.freezer.while_frozen(&freezer_files, limit, pass).await? {
         Some(pause) => Ok((at, Some(pause))),
         None => Err(VolumeError::permanent(format!(
-            "the task was thawed before the last changes were copied. It may be frozen for {limit:?}: allow more with the label {PAUSE}"
+            "the task was thawed before the last changes were copied. It may be frozen for {limit:?}: allow more with the label {MAX_PAUSE}"
         ))),
     }
 }
@@ -258,7 +258,7 @@ async fn last_pass(
 /// The longest freeze that cannot make a container unhealthy. Each check fails while the container is frozen.
 /// Docker's defaults are 30 s and 3 retries.
 fn max_safe_freeze(check: &HealthConfig) -> Option<Duration> {
-    let is_on = check.test.as_ref()?.first().is_some_and(|word| word != "NONE");
+    let is_on = check.test.as_ref()?.first().is_some_and(|kind| kind != "NONE");
     let positive = |value: Option<i64>| {
         value
             .and_then(|value| u64::try_from(value).ok())

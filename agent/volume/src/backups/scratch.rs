@@ -48,10 +48,10 @@ impl Scratch {
 
     /// The per-volume scratch areas that have a manifest.
     pub fn list_for_volumes(state_dir: &Path) -> Result<Vec<Scratch>, VolumeError> {
-        let of_volume = |hash: String| Scratch::named(state_dir, format!("{VOLUME_PREFIX}{hash}"));
+        let from_hash = |hash: String| Scratch::named(state_dir, format!("{VOLUME_PREFIX}{hash}"));
         Ok(Scratch::list_manifests(state_dir, VOLUME_PREFIX)?
             .into_iter()
-            .map(of_volume)
+            .map(from_hash)
             .collect())
     }
 
@@ -107,9 +107,9 @@ impl Scratch {
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
-            let folder = transfer_path(volume, &paths.incoming_dir())?;
+            let dir = transfer_path(volume, &paths.incoming_dir())?;
             let volume = volume.clone();
-            Ok(VolumeDir { volume, dir: folder })
+            Ok(VolumeDir { volume, dir })
         };
         let all_paths = self.all_paths()?;
         in_place(|| volumes.iter().zip(all_paths).map(make).collect())
@@ -136,10 +136,18 @@ impl Scratch {
 
 /// Fails if a task's bind mount passes through a symbolic link in the fetched data. Docker follows such
 /// links, so they could give a task any directory of this host.
-pub fn ensure_no_symlink_mounts(items: &Assignments, dirs: &[VolumeDir]) -> Result<(), VolumeError> {
-    for source in items.tasks.values().flat_map(|task| bind_sources(&task.spec)) {
-        for VolumeDir { volume, dir: folder } in dirs.iter().filter(|dir| is_within(source, &dir.volume)) {
-            if in_place(|| has_symlink_component(folder, &source[volume.len()..]))? {
+pub fn ensure_no_symlink_mounts(assignments: &Assignments, dirs: &[VolumeDir]) -> Result<(), VolumeError> {
+    for source in assignments
+        .tasks
+        .values()
+        .flat_map(|task| bind_sources(&task.spec))
+    {
+        for VolumeDir {
+            volume,
+            dir: data_dir,
+        } in dirs.iter().filter(|dir| is_within(source, &dir.volume))
+        {
+            if in_place(|| has_symlink_component(data_dir, &source[volume.len()..]))? {
                 return Err(VolumeError::permanent(format!(
                     "a task mounts {source}, which leads through a symbolic link in the backup"
                 )));

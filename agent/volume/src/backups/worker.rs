@@ -52,14 +52,14 @@ async fn handle(channel: &mut Channel) -> Result<(), Error> {
 }
 
 fn perform(
-    item: &RepositoryAssignment,
+    config: &RepositoryAssignment,
     work: Work,
     activity: Arc<Activity>,
     runtime: Handle,
 ) -> Result<Value, Error> {
-    let storage: Box<dyn Storage> = match item.location.starts_with('/') {
-        true => Box::new(DirStorage(item.location.clone().into())),
-        false => Box::new(S3::new(item, runtime).map_err(Error::Backup)?),
+    let storage: Box<dyn Storage> = match config.location.starts_with('/') {
+        true => Box::new(DirStorage(config.location.clone().into())),
+        false => Box::new(S3::new(config, runtime).map_err(Error::Backup)?),
     };
     let repository = match &work {
         Work::Exists => return Ok(json!(Repository::exists(&*storage)?)),
@@ -69,7 +69,7 @@ fn perform(
             true => Repository::with_password(storage, password, activity)?,
             false => Repository::create(storage, password, activity)?,
         },
-        _ => Repository::with_key(storage, &item.master_key, activity)?,
+        _ => Repository::with_key(storage, &config.master_key, activity)?,
     };
     Ok(match work {
         Work::Exists => json!(true),

@@ -54,14 +54,20 @@ impl Drop for NotifyOnDrop<'_> {
 }
 
 /// Returns the reason why the task must wait for a restore, if any. The managers may assign a task just as a restore begins to swap its data. Tasks of job services never wait: the swap waits for them to finish instead of stopping them, so waiting would deadlock.
-pub fn blocking_restore(items: &Assignments, task_id: &str) -> Option<String> {
+pub fn blocking_restore(assignments: &Assignments, task_id: &str) -> Option<String> {
     let is_stopped = |task: &&TaskAssignment| task.desired_state != TaskState::Complete as i32;
-    let mounts = &items.tasks.get(task_id).filter(is_stopped)?.spec.container.mounts;
-    let jobs = items
+    let mounts = &assignments
+        .tasks
+        .get(task_id)
+        .filter(is_stopped)?
+        .spec
+        .container
+        .mounts;
+    let jobs = assignments
         .volume_jobs
         .values()
-        .filter(|item| item.job.phase() == VolumeJobPhase::Swapping);
-    let mut volumes = jobs.flat_map(|item| &item.job.volumes);
+        .filter(|assignment| assignment.job.phase() == VolumeJobPhase::Swapping);
+    let mut volumes = jobs.flat_map(|assignment| &assignment.job.volumes);
     let volume = volumes.find(|volume| {
         mounts
             .iter()
@@ -70,8 +76,8 @@ pub fn blocking_restore(items: &Assignments, task_id: &str) -> Option<String> {
     Some(format!("waiting for the restore of {volume}"))
 }
 
-fn repository(items: &Assignments) -> Result<&RepositoryAssignment, VolumeError> {
-    let repository = items.repositories.values().next();
+fn repository(assignments: &Assignments) -> Result<&RepositoryAssignment, VolumeError> {
+    let repository = assignments.repositories.values().next();
     repository
         .ok_or_else(|| VolumeError::transient("only managers know the repository, and none is reachable"))
 }
@@ -108,7 +114,7 @@ impl Preparer {
         for scratch in Scratch::list_for_volumes(&self.store.state_dir)? {
             let lock = self.lock_for(&scratch);
             let this = match lock.try_lock() {
-                Ok(_held) => scratch.clear().await.map(|()| true),
+                Ok(_guard) => scratch.clear().await.map(|()| true),
                 Err(_) => Ok(false),
             };
             swept = swept.and_then(|others| Ok(this? && others));
@@ -120,17 +126,22 @@ impl Preparer {
     ///
     /// # Errors
     /// Fails if the task must wait. The message is meant for users.
-    pub async fn prepare(&self, items: &Assignments, task_id: &str, mounts: &[Mount]) -> Result<(), String> {
-        if let Some(reason) = blocking_restore(items, task_id) {
+    pub async fn prepare(
+        &self,
+        assignments: &Assignments,
+        task_id: &str,
+        mounts: &[Mount],
+    ) -> Result<(), String> {
+        if let Some(reason) = blocking_restore(assignments, task_id) {
             return Err(reason);
         }
-        for (name, item) in &items.volumes {
+        for (name, assignment) in &assignments.volumes {
             let Some(mount) = mounts.iter().find(|mount| is_within(&mount.source, name)) else {
                 continue;
             };
             let lock = self.lock_for(&Scratch::for_volume(&self.store.state_dir, name));
             let prepared = self
-                .prepare_one(items, item, mount, &mut *lock.lock().await)
+                .prepare_one(assignments, assignment, mount, &mut *lock.lock().await)
                 .await;
             prepared.map_err(|error| error.text)?;
         }
@@ -149,19 +160,19 @@ impl Preparer {
 
     async fn prepare_one(
         &self,
-        items: &Assignments,
-        item: &VolumeAssignment,
+        assignments: &Assignments,
+        assignment: &VolumeAssignment,
         mount: &Mount,
         failure: &mut Failure,
     ) -> Result<(), VolumeError> {
-        let name = &item.expected.name;
-        match step(item, &inspect(&self.store, name).await??) {
+        let name = &assignment.expected.name;
+        match step(assignment, &inspect(&self.store, name).await??) {
             Step::Use | Step::Create => Ok(()),
             Step::Wait(reason) => Err(VolumeError::permanent(reason)),
-            Step::Mark => match mark(&self.store, item.expected.clone()).await {
+            Step::Mark => match mark(&self.store, assignment.expected.clone()).await {
                 // The data is correct. A full disk or a read-only parent directory must not block its task.
                 Err(error)
-                    if [VolumeSource::Adopt, VolumeSource::Existing].contains(&item.source())
+                    if [VolumeSource::Adopt, VolumeSource::Existing].contains(&assignment.source())
                         && !error.is_transient =>
                 {
                     tracing::warn!(
@@ -173,7 +184,7 @@ impl Preparer {
                 }
                 marked => marked,
             },
-            Step::Reset => self.reset(item, mount).await,
+            Step::Reset => self.reset(assignment, mount).await,
             Step::Restore => {
                 if let Some((_, error)) = failure.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY) {
                     return Err(error.clone());
@@ -182,14 +193,17 @@ impl Preparer {
                 let explain = |error: VolumeError| {
                     VolumeError::permanent(format!(
                         "cannot restore volume {name} from its backup: {}. 'skep volume choose {}' offers other data",
-                        error.text, item.expected.id
+                        error.text, assignment.expected.id
                     ))
                 };
                 let connect = Work::Connect { password: None };
-                run_worker::<IgnoredAny>(repository(items).map_err(explain)?, connect, |_| ())
+                run_worker::<IgnoredAny>(repository(assignments).map_err(explain)?, connect, |_| ())
                     .await
                     .map_err(explain)?;
-                let restored = self.restore(items, item, mount).await.map_err(explain);
+                let restored = self
+                    .restore(assignments, assignment, mount)
+                    .await
+                    .map_err(explain);
                 *failure = restored
                     .as_ref()
                     .err()
@@ -220,8 +234,8 @@ impl Preparer {
             .await
     }
 
-    async fn reset(&self, item: &VolumeAssignment, mount: &Mount) -> Result<(), VolumeError> {
-        let name = &item.expected.name;
+    async fn reset(&self, assignment: &VolumeAssignment, mount: &Mount) -> Result<(), VolumeError> {
+        let name = &assignment.expected.name;
         tracing::info!(volume = name, "starting a volume without data");
         let live = self.unused_dir(name, mount).await?;
         let old = in_place(|| if_found(fs::metadata(&live))).on_file("inspect", &live)?;
@@ -234,20 +248,20 @@ impl Preparer {
             })
         };
         in_place(create).on_file("create", &live)?;
-        mark(&self.store, item.expected.clone()).await
+        mark(&self.store, assignment.expected.clone()).await
     }
 
     async fn restore(
         &self,
-        items: &Assignments,
-        item: &VolumeAssignment,
+        assignments: &Assignments,
+        assignment: &VolumeAssignment,
         mount: &Mount,
     ) -> Result<(), VolumeError> {
-        let name = &item.expected.name;
-        let repository = repository(items)?;
+        let name = &assignment.expected.name;
+        let repository = repository(assignments)?;
         tracing::info!(
             volume = name,
-            backup = item.backup,
+            backup = assignment.backup,
             "restoring a volume from its backup"
         );
         let scratch = Scratch::for_volume(&self.store.state_dir, name);
@@ -255,11 +269,11 @@ impl Preparer {
         let live = self.unused_dir(name, mount).await?;
         let dirs = scratch.begin(&[(name.clone(), live)]).await?;
         let work = Work::Fetch {
-            id: item.backup.clone(),
+            id: assignment.backup.clone(),
             dirs: dirs.clone(),
         };
         run_worker::<()>(repository, work, |_| ()).await?;
-        ensure_no_symlink_mounts(items, &dirs)?;
+        ensure_no_symlink_mounts(assignments, &dirs)?;
         for paths in scratch.all_paths()? {
             self.store.ensure_unused(name, &paths.live).await?;
             self.retain_data(name, &paths.live).await?;
@@ -267,7 +281,7 @@ impl Preparer {
         }
         let marker = VolumeMarker {
             is_restored: true,
-            ..item.expected.clone()
+            ..assignment.expected.clone()
         };
         mark(&self.store, marker).await?;
         scratch.clear().await

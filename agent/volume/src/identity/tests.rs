@@ -21,7 +21,7 @@ struct Scripted {
 impl Scripted {
     fn change(&self, change: impl FnOnce(&mut Assignments)) {
         self.desired
-            .send_modify(|desired| change(Arc::make_mut(&mut desired.items)));
+            .send_modify(|desired| change(Arc::make_mut(&mut desired.assignments)));
     }
 }
 

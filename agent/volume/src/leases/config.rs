@@ -31,9 +31,9 @@ impl WatchdogConfig {
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LeaseConfig {
-    pub item: LeaseAssignment,
+    pub assignment: LeaseAssignment,
     /// The tasks that may write to these directories need the lease.
-    pub folders: Vec<PathBuf>,
+    pub dirs: Vec<PathBuf>,
 }
 
 /// Maps each lease's id to an epoch.

@@ -25,8 +25,8 @@ pub trait Host: Sync {
 pub async fn run(host: &impl Host, desired: watch::Receiver<DesiredState>) {
     let (sender, has_leases) = watch::channel(false);
     let report = || async {
-        let now = desired.borrow().clone();
-        host.report(&now).await
+        let current = desired.borrow().clone();
+        host.report(&current).await
     };
     tokio::select! {
         biased;
@@ -51,11 +51,15 @@ async fn configure(
     };
     has_leases.send_replace(!config.leases.is_empty());
     loop {
-        let now = desired.borrow_and_update().clone();
-        log_once(&mut last_error, host.update(&now, &mut config).await.err());
+        let current = desired.borrow_and_update().clone();
+        log_once(&mut last_error, host.update(&current, &mut config).await.err());
         has_leases.send_replace(!config.leases.is_empty());
         // A new lease waits until its volumes exist.
-        let may_be_waiting = now.items.leases.values().any(|item| !item.is_witness());
+        let may_be_waiting = current
+            .assignments
+            .leases
+            .values()
+            .any(|assignment| !assignment.is_witness());
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
             () = sleep(POLL_INTERVAL), if may_be_waiting || last_error.is_some() => {}

@@ -76,8 +76,11 @@ impl<H: Host> Watchdog<'_, H> {
         let mut clients = self.clients.borrow_mut();
         clients.retain(|id, _| config.leases.contains_key(id));
         for (id, lease) in &config.leases {
-            let new = || LeaseClient::new(lease.item.clone(), self.run_id, armed.get(id).copied());
-            clients.entry(id.clone()).or_insert_with(new).adopt(&lease.item);
+            let new = || LeaseClient::new(lease.assignment.clone(), self.run_id, armed.get(id).copied());
+            clients
+                .entry(id.clone())
+                .or_insert_with(new)
+                .adopt(&lease.assignment);
         }
         self.config.replace(config);
     }
@@ -119,7 +122,7 @@ impl<H: Host> Watchdog<'_, H> {
             };
             let is_fresh = searched
                 .as_ref()
-                .is_some_and(|(at, known)| at.elapsed() < DISCOVERY_INTERVAL && *known == config);
+                .is_some_and(|(at, last_config)| at.elapsed() < DISCOVERY_INTERVAL && *last_config == config);
             if !is_fresh || !self.clients.borrow().values().all(is_healthy) {
                 self.freezer_files
                     .borrow_mut()
@@ -161,10 +164,10 @@ impl<H: Host> Watchdog<'_, H> {
 
     fn renew(&self) -> anyhow::Result<()> {
         for client in self.clients.borrow().values() {
-            for (id, address) in &client.item().witnesses {
+            for (id, address) in &client.assignment().witnesses {
                 let packet = client
                     .renewal(id, self.host.now()?)
-                    .seal(&key_for(&client.item().terms, id));
+                    .seal(&key_for(&client.assignment().terms, id));
                 // A witness that was removed from the swarm has no address.
                 if let Ok(address) = address.parse() {
                     self.host.send(&packet, address);
@@ -178,7 +181,7 @@ impl<H: Host> Watchdog<'_, H> {
         let mut clients = self.clients.borrow_mut();
         let key_of = |response: &Message| {
             Some(key_for(
-                &clients.get(&response.lease_id)?.item().terms,
+                &clients.get(&response.lease_id)?.assignment().terms,
                 &response.witness_id,
             ))
         };
@@ -192,7 +195,7 @@ impl<H: Host> Watchdog<'_, H> {
     /// Applies the verdicts. Repeats each freeze, because a user or the end of a backup may thaw a container.
     fn apply_verdicts(&self, state: &mut WatchdogState, now: Duration) {
         let (clients, freezer_files) = (self.clients.borrow(), self.freezer_files.borrow().clone());
-        let with = |verdict| -> BTreeSet<PathBuf> {
+        let files_with_verdict = |verdict| -> BTreeSet<PathBuf> {
             let chosen = clients
                 .iter()
                 .filter(|(_, client)| client.verdict(now) == verdict);
@@ -202,11 +205,11 @@ impl<H: Host> Watchdog<'_, H> {
                 .cloned()
                 .collect()
         };
-        let frozen = with(Verdict::Freeze);
-        let to_kill = with(Verdict::Kill);
+        let frozen = files_with_verdict(Verdict::Freeze);
+        let to_kill = files_with_verdict(Verdict::Kill);
         let expiring = clients.iter().filter(|(_, client)| client.is_expiring(now));
         let expiring = expiring
-            .map(|(id, client)| (id.clone(), client.item().terms.epoch))
+            .map(|(id, client)| (id.clone(), client.assignment().terms.epoch))
             .collect();
         let save_state = |state: &WatchdogState| {
             self.files

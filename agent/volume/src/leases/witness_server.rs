@@ -35,20 +35,23 @@ impl VoteFile {
     }
 }
 
-fn witnessed(items: &Assignments) -> impl Iterator<Item = &LeaseAssignment> {
-    items.leases.values().filter(|item| item.is_witness())
+fn witnessed(assignments: &Assignments) -> impl Iterator<Item = &LeaseAssignment> {
+    assignments
+        .leases
+        .values()
+        .filter(|assignment| assignment.is_witness())
 }
 
 pub async fn run(context: &NodeContext, votes: VoteFile) {
     let mut desired = context.desired.clone();
     while desired
-        .wait_for(|now| witnessed(&now.items).next().is_some())
+        .wait_for(|desired_state| witnessed(&desired_state.assignments).next().is_some())
         .await
         .is_ok()
     {
         let served = tokio::select! {
             served = serve(context, &votes) => served,
-            () = async { drop(desired.wait_for(|now| witnessed(&now.items).next().is_none()).await) } => Ok(()),
+            () = async { drop(desired.wait_for(|desired_state| witnessed(&desired_state.assignments).next().is_none()).await) } => Ok(()),
         };
         if let Err(error) = served {
             tracing::warn!(
@@ -82,9 +85,9 @@ async fn serve(context: &NodeContext, votes: &VoteFile) -> anyhow::Result<()> {
 
 /// Binds the node's address. Behind NAT no interface has that address, so it binds the wildcard address
 /// instead.
-async fn bind(own: IpAddr) -> io::Result<UdpSocket> {
-    let any = wildcard(own);
-    match UdpSocket::bind((own, PORT)).await {
+async fn bind(address: IpAddr) -> io::Result<UdpSocket> {
+    let any = wildcard(address);
+    match UdpSocket::bind((address, PORT)).await {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => UdpSocket::bind((any, PORT)).await,
         other => other,
     }
@@ -99,13 +102,13 @@ async fn serve_requests(
     let mut packet = [0; MAX_PACKET_BYTES];
     loop {
         let (length, sender) = socket.recv_from(&mut packet).await?;
-        let items = context.desired.borrow().items.clone();
+        let assignments = context.desired.borrow().assignments.clone();
         let key_of = |message: &Message| {
             Some(
-                items
+                assignments
                     .leases
                     .get(&message.lease_id)
-                    .filter(|item| item.is_witness())?
+                    .filter(|assignment| assignment.is_witness())?
                     .terms
                     .key
                     .clone(),
@@ -134,13 +137,14 @@ async fn vote<S, R>(
     R: Future<Output = Result<(), VolumeError>>,
 {
     loop {
-        let now = desired.borrow().clone();
+        let current = desired.borrow().clone();
         let cast = {
             let mut witness = witness.lock();
-            if now.complete {
-                witness.retain(|id| now.items.leases.contains_key(id));
+            if current.complete {
+                witness.retain(|id| current.assignments.leases.contains_key(id));
             }
-            witnessed(&now.items).for_each(|item| witness.vote_if_due(item, start.elapsed()));
+            witnessed(&current.assignments)
+                .for_each(|assignment| witness.vote_if_due(assignment, start.elapsed()));
             witness.votes.clone()
         };
         if cast != stored {
@@ -154,13 +158,15 @@ async fn vote<S, R>(
                 }
             }
         }
-        let is_new = |item: &&LeaseAssignment| {
-            !item.is_reported && !item.is_lost && stored.get(&item.terms.id) == Some(&item.terms.epoch)
+        let is_new = |assignment: &&LeaseAssignment| {
+            !assignment.is_reported
+                && !assignment.is_lost
+                && stored.get(&assignment.terms.id) == Some(&assignment.terms.epoch)
         };
-        for item in witnessed(&now.items).filter(is_new) {
-            let id = item.terms.id.clone();
-            let epoch = item.terms.epoch;
-            tracing::info!(id, volumes = ?item.terms.volumes, "voting that the lease of a silent node has run out");
+        for assignment in witnessed(&current.assignments).filter(is_new) {
+            let id = assignment.terms.id.clone();
+            let epoch = assignment.terms.epoch;
+            tracing::info!(id, volumes = ?assignment.terms.volumes, "voting that the lease of a silent node has run out");
             let silence = witness
                 .lock()
                 .time_since_grant(&id, start.elapsed())
@@ -170,7 +176,7 @@ async fn vote<S, R>(
             let report = ReportLease {
                 id,
                 epoch,
-                node_id: now.node_id.clone(),
+                node_id: current.node_id.clone(),
                 silence,
                 is_expiring: false,
             };

@@ -54,8 +54,8 @@ async fn collect_inventory(store: &Store, names: &str) -> Result<Inventory, Volu
         .buffer_unordered(MAX_CONCURRENT_MEASUREMENTS)
         .collect()
         .await;
-    for one in measured {
-        inventory.volumes.extend(one?);
+    for result in measured {
+        inventory.volumes.extend(result?);
     }
     Ok(inventory)
 }

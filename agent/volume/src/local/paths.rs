@@ -29,8 +29,8 @@ pub enum RetainReason {
 
 impl RetainReason {
     /// The name of the volume or directory that retains the data, such as `db.moved-20261226-093000`. The time is in UTC.
-    pub fn name(self, volume: &str, item: &MoveAssignment) -> String {
-        self.name_at(volume, item.created_at)
+    pub fn name(self, volume: &str, assignment: &MoveAssignment) -> String {
+        self.name_at(volume, assignment.created_at)
     }
 
     /// Like [`RetainReason::name`], for a time in nanoseconds since 1970.
@@ -127,7 +127,7 @@ pub fn transfer_path(volume: &str, dir: &Path) -> Result<PathBuf, FileError> {
 }
 
 /// Returns the reason why a labelled directory must not be moved or replaced, as a phrase to append to its path. `reserved` lists the directories of Docker and Skep.
-pub fn failed_path_precondition(dir: &Path, own: &[&Path]) -> Result<Option<String>, FileError> {
+pub fn failed_path_precondition(dir: &Path, reserved: &[&Path]) -> Result<Option<String>, FileError> {
     let existing = nearest_existing(dir);
     let real = if_found(fs::canonicalize(existing)).on_file("resolve", existing)?;
     if real.as_deref() != Some(existing) {
@@ -136,11 +136,16 @@ pub fn failed_path_precondition(dir: &Path, own: &[&Path]) -> Result<Option<Stri
     if !existing.is_dir() {
         return Ok(Some("is not a folder".to_string()));
     }
-    let mut own = own
+    let mut reserved = reserved
         .iter()
-        .map(|own| fs::canonicalize(own).unwrap_or_else(|_| own.to_path_buf()));
-    let overlap = own.find(|own| own.starts_with(dir) || dir.starts_with(own));
-    Ok(overlap.map(|own| format!("overlaps with {}, which belongs to Docker or Skep", own.display())))
+        .map(|reserved| fs::canonicalize(reserved).unwrap_or_else(|_| reserved.to_path_buf()));
+    let overlap = reserved.find(|reserved| reserved.starts_with(dir) || dir.starts_with(reserved));
+    Ok(overlap.map(|reserved| {
+        format!(
+            "overlaps with {}, which belongs to Docker or Skep",
+            reserved.display()
+        )
+    }))
 }
 
 #[cfg(test)]

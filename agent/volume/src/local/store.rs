@@ -194,12 +194,15 @@ impl Store {
     /// Returns the paths of the move's volumes that exist on this node.
     pub async fn all_paths<'a>(
         &self,
-        item: &'a MoveAssignment,
+        assignment: &'a MoveAssignment,
     ) -> Result<Vec<(&'a str, VolumePaths)>, VolumeError> {
         let mut all_paths = Vec::new();
-        for (number, volume) in item.volumes.iter().enumerate() {
+        for (number, volume) in assignment.volumes.iter().enumerate() {
             if let Some(found) = self.find(volume).await? {
-                all_paths.push((volume.as_str(), VolumePaths::new(found.live, &item.id, number)));
+                all_paths.push((
+                    volume.as_str(),
+                    VolumePaths::new(found.live, &assignment.id, number),
+                ));
             }
         }
         Ok(all_paths)
@@ -209,7 +212,7 @@ impl Store {
     /// volume has to be created.
     pub async fn create_incoming(
         &self,
-        item: &MoveAssignment,
+        assignment: &MoveAssignment,
         volume: &str,
         labels: HashMap<String, String>,
     ) -> Result<PathBuf, VolumeError> {
@@ -221,12 +224,12 @@ impl Store {
             ),
         };
         self.ensure_unused(volume, &live).await?;
-        let number = item
+        let number = assignment
             .volumes
             .iter()
             .position(|name| name == volume)
             .unwrap_or_default();
-        let paths = VolumePaths::new(live, &item.id, number);
+        let paths = VolumePaths::new(live, &assignment.id, number);
         in_place(|| {
             // Parents get the default mode. Only root may enter the directories that `disk::create_dir_all` creates.
             let parent = paths.work.parent().unwrap_or(&paths.work);
@@ -240,25 +243,25 @@ impl Store {
     }
 
     /// Whether the target has received all volumes.
-    pub async fn has_all(&self, item: &MoveAssignment) -> Result<bool, VolumeError> {
+    pub async fn has_all(&self, assignment: &MoveAssignment) -> Result<bool, VolumeError> {
         let mut marked = 0;
-        for (_, paths) in self.all_paths(item).await? {
+        for (_, paths) in self.all_paths(assignment).await? {
             marked += usize::from(in_place(|| exists(&paths.complete_marker()))?);
         }
-        Ok(marked == item.volumes.len())
+        Ok(marked == assignment.volumes.len())
     }
 
     /// Installs the received copies. All completion markers are written before the first rename, so
     /// [`Store::has_all`] is true from then on.
-    pub async fn install(&self, item: &MoveAssignment) -> Result<(), VolumeError> {
-        let all_paths = self.all_paths(item).await?;
-        if all_paths.len() < item.volumes.len() {
+    pub async fn install(&self, assignment: &MoveAssignment) -> Result<(), VolumeError> {
+        let all_paths = self.all_paths(assignment).await?;
+        if all_paths.len() < assignment.volumes.len() {
             return Err(VolumeError::permanent(
                 "somebody has removed a volume during the move",
             ));
         }
         for (volume, paths) in &all_paths {
-            in_place(|| ensure_no_symlink_mounts(item, volume, paths))?;
+            in_place(|| ensure_no_symlink_mounts(assignment, volume, paths))?;
         }
         for (_, paths) in &all_paths {
             in_place(|| disk::replace(&paths.complete_marker(), b""))
@@ -267,8 +270,12 @@ impl Store {
         for (volume, paths) in &all_paths {
             if !in_place(|| paths.is_installed())? {
                 self.ensure_unused(volume, &paths.live).await?;
-                self.retain_as(volume, &paths.live, &RetainReason::Replaced.name(volume, item))
-                    .await?;
+                self.retain_as(
+                    volume,
+                    &paths.live,
+                    &RetainReason::Replaced.name(volume, assignment),
+                )
+                .await?;
                 in_place(|| rename(&paths.incoming_dir(), &paths.live))?;
             }
         }
@@ -276,13 +283,17 @@ impl Store {
     }
 
     /// Removes the target's work directories. After a failed move, first restores the target's previous data.
-    pub async fn clean_up(&self, item: &MoveAssignment, is_moved: bool) -> Result<Vec<String>, VolumeError> {
-        for (volume, paths) in self.all_paths(item).await? {
+    pub async fn clean_up(
+        &self,
+        assignment: &MoveAssignment,
+        is_moved: bool,
+    ) -> Result<Vec<String>, VolumeError> {
+        for (volume, paths) in self.all_paths(assignment).await? {
             if !in_place(|| exists(&paths.work))? {
                 continue;
             }
             if !is_moved {
-                self.roll_back(item, volume, &paths).await?;
+                self.roll_back(assignment, volume, &paths).await?;
             }
             let should_remove = !is_moved && in_place(|| exists(&paths.created_marker()))?;
             let work = paths.work.clone();
@@ -291,13 +302,13 @@ impl Store {
                 self.remove_if_empty(volume).await?;
             }
         }
-        self.retained_names(item, &[RetainReason::Replaced, RetainReason::Unused])
+        self.retained_names(assignment, &[RetainReason::Replaced, RetainReason::Unused])
             .await
     }
 
     async fn roll_back(
         &self,
-        item: &MoveAssignment,
+        assignment: &MoveAssignment,
         volume: &str,
         paths: &VolumePaths,
     ) -> Result<(), VolumeError> {
@@ -305,11 +316,15 @@ impl Store {
         // backup.
         if in_place(|| paths.is_installed())? {
             self.ensure_unused(volume, &paths.live).await?;
-            self.retain_as(volume, &paths.live, &RetainReason::Unused.name(volume, item))
-                .await?;
+            self.retain_as(
+                volume,
+                &paths.live,
+                &RetainReason::Unused.name(volume, assignment),
+            )
+            .await?;
         }
         in_place(|| disk::remove(&paths.complete_marker())).on_file("remove", paths.complete_marker())?;
-        let replaced = RetainReason::Replaced.name(volume, item);
+        let replaced = RetainReason::Replaced.name(volume, assignment);
         if let Some(dir) = self.non_empty_dir(&replaced).await? {
             in_place(|| rename(&dir, &paths.live))?;
         }
@@ -318,21 +333,21 @@ impl Store {
     }
 
     /// Renames the source's data, so that tasks can no longer use it.
-    pub async fn retain_data(&self, item: &MoveAssignment) -> Result<Vec<String>, VolumeError> {
-        let reason = if item.replication_id.is_some() {
+    pub async fn retain_data(&self, assignment: &MoveAssignment) -> Result<Vec<String>, VolumeError> {
+        let reason = if assignment.replication_id.is_some() {
             RetainReason::Newer
         } else {
             RetainReason::Moved
         };
-        for (volume, paths) in self.all_paths(item).await? {
-            let name = reason.name(volume, item);
+        for (volume, paths) in self.all_paths(assignment).await? {
+            let name = reason.name(volume, assignment);
             if self.non_empty_dir(&name).await?.is_none() {
                 self.ensure_unused(volume, &paths.live).await?;
                 self.retain_as(volume, &paths.live, &name).await?;
             }
             self.remove_if_empty(volume).await?;
         }
-        self.retained_names(item, &[reason]).await
+        self.retained_names(assignment, &[reason]).await
     }
 
     /// Renames the data in `live`, if there is any, into the volume or directory `name`. Removes the marker
@@ -373,13 +388,13 @@ impl Store {
 
     async fn retained_names(
         &self,
-        item: &MoveAssignment,
+        assignment: &MoveAssignment,
         reasons: &[RetainReason],
     ) -> Result<Vec<String>, VolumeError> {
         let mut names = Vec::new();
-        for volume in &item.volumes {
+        for volume in &assignment.volumes {
             for reason in reasons {
-                let name = reason.name(volume, item);
+                let name = reason.name(volume, assignment);
                 names.extend(self.non_empty_dir(&name).await?.map(|_| name));
             }
         }
@@ -389,14 +404,18 @@ impl Store {
 
 /// Fails if a task's bind mount passes through a symbolic link in the received data. Docker follows such links, so they could give a task any directory of this host.
 fn ensure_no_symlink_mounts(
-    item: &MoveAssignment,
+    assignment: &MoveAssignment,
     volume: &str,
     paths: &VolumePaths,
 ) -> Result<(), VolumeError> {
     if !exists(&paths.incoming_dir())? {
         return Ok(());
     }
-    for path in item.needed_paths.iter().filter(|path| is_within(path, volume)) {
+    for path in assignment
+        .needed_paths
+        .iter()
+        .filter(|path| is_within(path, volume))
+    {
         if has_symlink_component(&paths.incoming_dir(), &path[volume.len()..])? {
             return Err(VolumeError::permanent(format!(
                 "a task mounts {path}, which leads through a symbolic link"

@@ -65,20 +65,20 @@ pub async fn verify(
     context: &NodeContext,
     name: &str,
 ) -> Result<VolumeAssignment, VolumeError> {
-    let item = context.desired.borrow().items.volumes.get(name).cloned();
-    let item = item.ok_or_else(|| {
+    let assignment = context.desired.borrow().assignments.volumes.get(name).cloned();
+    let assignment = assignment.ok_or_else(|| {
         VolumeError::transient(format!("the managers have no record of {name} on this node"))
     })?;
-    match step(&item, &inspect(store, name).await??) {
+    match step(&assignment, &inspect(store, name).await??) {
         Step::Use => {}
-        Step::Mark => mark(store, item.expected.clone()).await?,
+        Step::Mark => mark(store, assignment.expected.clone()).await?,
         Step::Create => return Err(VolumeError::permanent(format!("there is no volume {name}"))),
         Step::Reset | Step::Restore => {
             return Err(VolumeError::transient(format!("{name} waits for its new data")));
         }
         Step::Wait(reason) => return Err(VolumeError::transient(reason)),
     }
-    Ok(item)
+    Ok(assignment)
 }
 
 /// Records in the marker that the volume's data is at least as new as backup `number`.
@@ -87,14 +87,14 @@ pub async fn verify(
 /// Fails if the data on disk no longer matches the assignment.
 pub async fn record_backup(
     store: &Store,
-    item: &VolumeAssignment,
+    assignment: &VolumeAssignment,
     number: u64,
 ) -> Result<VolumeMarker, VolumeError> {
-    let name = &item.expected.name;
+    let name = &assignment.expected.name;
     let disk = inspect(store, name).await??;
     let marker = disk
         .marker
-        .filter(|marker| disk.exists && marker.satisfies(&item.expected));
+        .filter(|marker| disk.exists && marker.satisfies(&assignment.expected));
     let mut marker =
         marker.ok_or_else(|| VolumeError::permanent(format!("{name} was replaced during the backup")))?;
     marker.backup_number = marker.backup_number.max(number);

@@ -35,7 +35,7 @@ pub struct Host {
     store: Store,
     context: NodeContext,
     listener: Listener,
-    item: watch::Receiver<MoveAssignment>,
+    assignment: watch::Receiver<MoveAssignment>,
     session_progress: Mutex<SessionProgress>,
 }
 
@@ -51,20 +51,20 @@ impl Host {
         store: Store,
         context: NodeContext,
         listener: Listener,
-        item: watch::Receiver<MoveAssignment>,
+        assignment: watch::Receiver<MoveAssignment>,
     ) -> Host {
         let session_progress = Mutex::default();
         Host {
             store,
             context,
             listener,
-            item,
+            assignment,
             session_progress,
         }
     }
 
-    fn item(&self) -> MoveAssignment {
-        self.item.borrow().clone()
+    fn assignment(&self) -> MoveAssignment {
+        self.assignment.borrow().clone()
     }
 }
 
@@ -73,16 +73,16 @@ impl Source for Host {
     type Session = Vec<Sender>;
 
     async fn connect(&self) -> Result<Vec<Sender>, VolumeError> {
-        let item = self.item();
+        let assignment = self.assignment();
         let mut senders = Vec::new();
         let mut session_progress = SessionProgress::default();
-        for (number, volume) in item.volumes.iter().enumerate() {
+        for (number, volume) in assignment.volumes.iter().enumerate() {
             let found = self.store.find_movable(volume).await?;
             let found =
                 found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
             verify(&self.store, &self.context, volume).await?;
             let handshake = Handshake {
-                id: item.id.clone(),
+                id: assignment.id.clone(),
                 volume: volume.clone(),
                 labels: found.labels,
                 root_uid: self.store.root_uid(),
@@ -90,19 +90,19 @@ impl Source for Host {
             };
             let stream = connection::dial(
                 &self.context,
-                &item.peer,
-                item.target.port,
+                &assignment.peer,
+                assignment.target.port,
                 &handshake,
                 &mut session_progress.is_relayed,
             )
             .await?;
             // The target has created its work directory by now. If this node sees that directory, a rename
             // here would take the target's data.
-            let paths = VolumePaths::new(found.live, &item.id, number);
+            let paths = VolumePaths::new(found.live, &assignment.id, number);
             if in_place(|| exists(&paths.work))? {
                 return Err(VolumeError::permanent(format!(
                     "{volume} is on a file system that {} shares",
-                    item.peer.name
+                    assignment.peer.name
                 )));
             }
             let (progress, progress_rx) = watch::channel(Progress::default());
@@ -138,8 +138,8 @@ impl Source for Host {
     }
 
     async fn finish(&self, senders: Vec<Sender>) -> Result<(), VolumeError> {
-        let item = self.item();
-        for (volume, paths) in self.store.all_paths(&item).await? {
+        let assignment = self.assignment();
+        for (volume, paths) in self.store.all_paths(&assignment).await? {
             self.store.ensure_unused(volume, &paths.live).await?;
         }
         let passes: Vec<_> = senders.into_iter().map(Sender::finish).collect();
@@ -147,7 +147,7 @@ impl Source for Host {
     }
 
     async fn retain_data(&self) -> Result<Vec<String>, VolumeError> {
-        self.store.retain_data(&self.item()).await
+        self.store.retain_data(&self.assignment()).await
     }
 
     fn update_progress(&self, status: &mut MoveStatus) {
@@ -157,10 +157,10 @@ impl Source for Host {
             .iter()
             .map(|volume| *volume.borrow())
             .collect();
-        status.pass = all.iter().map(|one| one.pass).min().unwrap_or(0);
-        status.total_bytes = all.iter().map(|one| one.to_read).sum();
-        status.done_bytes = all.iter().map(|one| one.read).sum();
-        status.sent_bytes = all.iter().map(|one| one.sent).sum();
+        status.pass = all.iter().map(|progress| progress.pass).min().unwrap_or(0);
+        status.total_bytes = all.iter().map(|progress| progress.to_read).sum();
+        status.done_bytes = all.iter().map(|progress| progress.read).sum();
+        status.sent_bytes = all.iter().map(|progress| progress.sent).sum();
         status.is_relayed = session_progress.is_relayed;
     }
 }
@@ -170,17 +170,17 @@ impl Target for Host {
     type Connection = Connection;
 
     async fn prepare(&self) -> Result<(), VolumeError> {
-        let item = self.item();
+        let assignment = self.assignment();
         let engine = &self.store.engine;
-        let arrives = |path: &str| item.volumes.iter().any(|dir| is_within(path, dir));
-        for path in item.needed_paths.iter().filter(|path| !arrives(path)) {
+        let is_moved_here = |path: &str| assignment.volumes.iter().any(|dir| is_within(path, dir));
+        for path in assignment.needed_paths.iter().filter(|path| !is_moved_here(path)) {
             if !in_place(|| exists(Path::new(path)))? {
                 return Err(VolumeError::permanent(format!(
                     "{path} does not exist, and a task mounts it"
                 )));
             }
         }
-        for image in &item.images {
+        for image in &assignment.images {
             if builtin_images::is_builtin(&image.name) || engine.has_image(&image.name).await? {
                 continue;
             }
@@ -195,16 +195,16 @@ impl Target for Host {
     }
 
     async fn has_all(&self) -> Result<bool, VolumeError> {
-        self.store.has_all(&self.item()).await
+        self.store.has_all(&self.assignment()).await
     }
 
     async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Connection)>) {
-        self.listener.open(self.item().id).await
+        self.listener.open(self.assignment().id).await
     }
 
     async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError> {
         let standby_store = StandbyStore::new(self.store.clone(), self.context.cluster_id.clone());
-        standby_store.unpack(replication_id, &self.item()).await
+        standby_store.unpack(replication_id, &self.assignment()).await
     }
 
     async fn receive(&self, connection: Connection) -> Result<(), VolumeError> {
@@ -215,17 +215,20 @@ impl Target for Host {
             ..
         } = connection.handshake.clone();
         self.store.ensure_same_users(root_uid)?;
-        let dir = self.store.create_incoming(&self.item(), &volume, labels).await?;
+        let dir = self
+            .store
+            .create_incoming(&self.assignment(), &volume, labels)
+            .await?;
         let dir = in_place(|| transfer_path(&volume, &dir))?;
         let stream = connection.accept().await?;
         Ok(TRANSFER.receive(stream, dir, Options::default()).await?)
     }
 
     async fn install(&self) -> Result<(), VolumeError> {
-        self.store.install(&self.item()).await
+        self.store.install(&self.assignment()).await
     }
 
     async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, VolumeError> {
-        self.store.clean_up(&self.item(), is_moved).await
+        self.store.clean_up(&self.assignment(), is_moved).await
     }
 }

@@ -42,17 +42,17 @@ pub trait Source: Sync {
 
 pub async fn run(
     host: &impl Source,
-    item: watch::Receiver<MoveAssignment>,
+    assignment: watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
 ) {
     let sending = async {
         tokio::select! {
-            sent = send(host, &item, status) => sent,
+            sent = send(host, &assignment, status) => sent,
             () = report_progress(host, status) => Ok(()),
         }
     };
-    until_decided(&item, status, sending).await;
-    let is_moved = item.borrow().phase() == MovePhase::Moved;
+    until_decided(&assignment, status, sending).await;
+    let is_moved = assignment.borrow().phase() == MovePhase::Moved;
     if is_moved {
         status.send_modify(|status| host.update_progress(status));
         clean_up(status, || host.retain_data()).await;
@@ -72,19 +72,22 @@ async fn report_progress(host: &impl Source, status: &watch::Sender<MoveStatus>)
 
 async fn send(
     host: &impl Source,
-    item: &watch::Receiver<MoveAssignment>,
+    assignment: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
 ) -> Result<(), VolumeError> {
     let mut last_error = String::new();
     for _ in 0..MAX_DISCONNECTS {
-        let Some(session) = connect(host, item).await? else {
+        let Some(session) = connect(host, assignment).await? else {
             return Ok(());
         };
-        match copy(host, session, item, status).await {
+        match copy(host, session, assignment, status).await {
             Ok(())
-                if timeout(CONFIRMATION_TIMEOUT, until(item, |item| item.target.is_complete))
-                    .await
-                    .is_ok() =>
+                if timeout(
+                    CONFIRMATION_TIMEOUT,
+                    until(assignment, |assignment| assignment.target.is_complete),
+                )
+                .await
+                .is_ok() =>
             {
                 return Ok(());
             }
@@ -104,13 +107,16 @@ async fn send(
 /// Connects to the target, with retries. Returns `None` if the target already has all data.
 async fn connect<S: Source>(
     host: &S,
-    item: &watch::Receiver<MoveAssignment>,
+    assignment: &watch::Receiver<MoveAssignment>,
 ) -> Result<Option<S::Session>, VolumeError> {
     let mut failing_since = None;
     loop {
         // The target may take long to pull images. If it dies meanwhile, the leader ends the move.
-        until(item, |item| item.target.is_ready || item.target.is_complete).await;
-        let is_complete = item.borrow().target.is_complete;
+        until(assignment, |assignment| {
+            assignment.target.is_ready || assignment.target.is_complete
+        })
+        .await;
+        let is_complete = assignment.borrow().target.is_complete;
         if is_complete {
             return Ok(None);
         }
@@ -130,11 +136,11 @@ async fn connect<S: Source>(
 async fn copy<S: Source>(
     host: &S,
     mut session: S::Session,
-    item: &watch::Receiver<MoveAssignment>,
+    assignment: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
 ) -> Result<(), VolumeError> {
-    let has_stopped = |item: &MoveAssignment| item.phase() == MovePhase::Sending;
-    let is_last = || has_stopped(&item.borrow());
+    let has_stopped = |assignment: &MoveAssignment| assignment.phase() == MovePhase::Sending;
+    let is_last = || has_stopped(&assignment.borrow());
     while !is_last() {
         host.catch_up(&mut session).await?;
         status.send_modify(|status| {
@@ -142,7 +148,7 @@ async fn copy<S: Source>(
             host.update_progress(status);
         });
         tokio::select! {
-            () = until(item, has_stopped) => {}
+            () = until(assignment, has_stopped) => {}
             error = host.wait_disconnected(&mut session) => return Err(error),
             () = sleep(PASS_INTERVAL) => {}
         }

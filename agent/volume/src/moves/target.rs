@@ -37,17 +37,22 @@ pub trait Target: Sync {
 
 pub async fn run(
     host: &impl Target,
-    item: watch::Receiver<MoveAssignment>,
+    assignment: watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
 ) {
-    until_decided(&item, status, receive_and_install(host, &item, status)).await;
-    let is_moved = item.borrow().phase() == MovePhase::Moved;
+    until_decided(
+        &assignment,
+        status,
+        receive_and_install(host, &assignment, status),
+    )
+    .await;
+    let is_moved = assignment.borrow().phase() == MovePhase::Moved;
     clean_up(status, || host.clean_up(is_moved)).await;
 }
 
 async fn receive_and_install(
     host: &impl Target,
-    item: &watch::Receiver<MoveAssignment>,
+    assignment: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
 ) -> Result<(), VolumeError> {
     if !with_retries(|| host.has_all()).await? {
@@ -56,7 +61,7 @@ async fn receive_and_install(
             volumes,
             replication_id,
             ..
-        } = item.borrow().clone();
+        } = assignment.borrow().clone();
         if let Some(replication_id) = replication_id {
             with_retries(|| host.unpack(&replication_id)).await?;
         } else {
@@ -66,7 +71,7 @@ async fn receive_and_install(
         }
     }
     // The source may learn of this phase before the target does.
-    until(item, |item| item.phase() == MovePhase::Sending).await;
+    until(assignment, |assignment| assignment.phase() == MovePhase::Sending).await;
     with_retries(|| host.install()).await?;
     status.send_modify(|status| status.is_complete = true);
     Ok(())

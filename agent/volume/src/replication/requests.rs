@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::state::{ClusterState, is_wanted, node_name};
+use skep_orchestrator::state::{ClusterState, node_name, should_run};
 use skep_orchestrator::volume::replication::policy::{self, stall_reason};
 use skep_orchestrator::volume::replication::{failover, labels};
 use skep_orchestrator::volume_data::local;
@@ -90,10 +90,10 @@ pub struct NearestRecoveryPoint {
 pub fn handle_request(state: &ClusterState, request: Request) -> anyhow::Result<(Value, Option<Change>)> {
     Ok(match request {
         Request::List => (json!(list(state)), None),
-        Request::SetInterval(every) => (
+        Request::SetInterval(interval) => (
             Value::Null,
             Some(Change::SetReplicationInterval(SetReplicationInterval {
-                interval: every,
+                interval,
             })),
         ),
         Request::SetNodes(text) => (Value::Null, Some(set_nodes(state, text)?)),
@@ -101,7 +101,7 @@ pub fn handle_request(state: &ClusterState, request: Request) -> anyhow::Result<
         Request::StartFailover(confirmed) => {
             let moves = confirmed
                 .iter()
-                .map(|one| confirm_failover(state, one))
+                .map(|proposal| confirm_failover(state, proposal))
                 .collect::<anyhow::Result<Vec<_>>>()?;
             let ids: Vec<&String> = moves.iter().map(|volume_move| &volume_move.id).collect();
             (json!(ids), Some(Change::StartMoves(StartMoves { moves })))
@@ -159,12 +159,12 @@ fn list(state: &ClusterState) -> Overview {
             trouble: is_down.or(reason).or_else(|| stall_reason(state, replication)),
         }
     };
-    let mut copies: Vec<ReplicationRow> = state
+    let mut rows: Vec<ReplicationRow> = state
         .volume_replications
         .values()
         .map(|replication| row(replication))
         .collect();
-    copies.extend(
+    rows.extend(
         groups
             .iter()
             .filter(|group| group.replications(state).is_empty())
@@ -175,7 +175,7 @@ fn list(state: &ClusterState) -> Overview {
                 ..ReplicationRow::default()
             }),
     );
-    copies.sort_by(|one, other| (&one.volumes, &one.from).cmp(&(&other.volumes, &other.from)));
+    rows.sort_by(|a, b| (&a.volumes, &a.from).cmp(&(&b.volumes, &b.from)));
     let allowed = state
         .nodes
         .values()
@@ -185,7 +185,7 @@ fn list(state: &ClusterState) -> Overview {
     Overview {
         every_s: state.replication_interval / SECOND,
         nodes,
-        copies,
+        copies: rows,
     }
 }
 
@@ -204,17 +204,17 @@ fn propose(
     ensure!(!nodes.is_empty(), "node {} not found", from.unwrap_or_default());
     let mut groups: Vec<(&Node, Vec<String>)> = Vec::new();
     for node in nodes {
-        let copies = state
+        let replications = state
             .volume_replications
             .values()
             .filter(|replication| replication.from == node.id);
         let used = policy::groups_on_node(state, &node.id)
             .into_iter()
             .map(|group| group.volumes);
-        for volumes in used.chain(copies.map(|replication| replication.volumes.clone())) {
-            let is_new = !groups
-                .iter()
-                .any(|(owner, known)| owner.id == node.id && known.iter().any(|one| volumes.contains(one)));
+        for volumes in used.chain(replications.map(|replication| replication.volumes.clone())) {
+            let is_new = !groups.iter().any(|(owner, group_volumes)| {
+                owner.id == node.id && group_volumes.iter().any(|one| volumes.contains(one))
+            });
             if is_new && volume.as_ref().is_none_or(|volume| volumes.contains(volume)) {
                 groups.push((node, volumes));
             }
@@ -237,7 +237,7 @@ fn propose(
         state
             .tasks
             .values()
-            .any(|task| task.service.name == name && is_wanted(task))
+            .any(|task| task.service.name == name && should_run(task))
     };
     let proposed = |(node, volumes): (&Node, Vec<String>)| {
         let owner = failover::propose(state, &node.id, &volumes);
@@ -286,8 +286,8 @@ fn nearest_recovery_point(
     at: Timestamp,
 ) -> Option<NearestRecoveryPoint> {
     let saved_at = local::record(state, node_id, &volume).map_or(0, VolumeRecord::last_backup_at);
-    let mut copies = failover::complete_standbys(state, node_id, &[volume]).into_iter();
-    copies.find_map(|replication| {
+    let mut standbys = failover::complete_standbys(state, node_id, &[volume]).into_iter();
+    standbys.find_map(|replication| {
         let found = *replication
             .recovery_points
             .iter()

@@ -9,7 +9,7 @@ use skep_common::blocking::in_place;
 use skep_docker::engine::backups::hidden_volume;
 use skep_manager::Clock;
 use skep_model::{RecoveryPoint, ReplicationAssignment, VolumeMarker};
-use skep_orchestrator::volume::replication::labels::PAUSE;
+use skep_orchestrator::volume::replication::labels::MAX_PAUSE;
 use skep_storage::Options;
 use skep_storage::backups::VolumeDir;
 use skep_storage::replication::Commit;
@@ -31,7 +31,7 @@ pub struct RoundRunner {
     context: NodeContext,
     clock: Clock,
     freezer: Freezer,
-    item: watch::Receiver<ReplicationAssignment>,
+    assignment: watch::Receiver<ReplicationAssignment>,
 }
 
 pub struct Session {
@@ -45,13 +45,13 @@ pub struct Session {
 }
 
 impl RoundRunner {
-    pub fn new(context: &NodeContext, item: watch::Receiver<ReplicationAssignment>) -> RoundRunner {
+    pub fn new(context: &NodeContext, assignment: watch::Receiver<ReplicationAssignment>) -> RoundRunner {
         RoundRunner {
             store: Store::new(context),
             context: context.clone(),
             clock: context.clock.clone(),
             freezer: Freezer::new(context),
-            item,
+            assignment,
         }
     }
 
@@ -69,7 +69,7 @@ impl RoundRunner {
     /// Freezes the containers and captures the last changes. The inner error says why no recovery point was
     /// created.
     async fn capture(&self, session: &mut Session) -> Result<Result<Commit, String>, VolumeError> {
-        let limit = Duration::from_nanos(self.item.borrow().max_pause.unsigned_abs());
+        let limit = Duration::from_nanos(self.assignment.borrow().max_pause.unsigned_abs());
         let writers = self.store.engine.writers(session.live.clone()).await?;
         if let Some(reason) = writers
             .iter()
@@ -100,7 +100,7 @@ impl RoundRunner {
             }
             (Err(error), Some(_)) => Err(format!("a copy was skipped: {error}")),
             (_, None) => Err(format!(
-                "a copy was skipped, because it needs a freeze of more than {limit:?}. Allow more with the label {PAUSE}. Large files need less time on XFS or btrfs"
+                "a copy was skipped, because it needs a freeze of more than {limit:?}. Allow more with the label {MAX_PAUSE}. Large files need less time on XFS or btrfs"
             )),
         })
     }
@@ -111,16 +111,16 @@ impl Source for RoundRunner {
     type Session = Session;
 
     async fn connect(&self) -> Result<(Session, bool), VolumeError> {
-        let item = self.item.borrow().clone();
+        let assignment = self.assignment.borrow().clone();
         let mut live = Vec::new();
         let mut dirs = Vec::new();
         let mut handshake = handshake(
             &self.store,
-            &item,
-            item.volumes.first().map_or("", String::as_str),
+            &assignment,
+            assignment.volumes.first().map_or("", String::as_str),
         );
         let mut markers = Vec::new();
-        for volume in &item.volumes {
+        for volume in &assignment.volumes {
             let marker = verify(&self.store, &self.context, volume).await?.expected;
             let found = self.store.find_readable(volume).await?;
             let found =
@@ -140,12 +140,12 @@ impl Source for RoundRunner {
             markers.push(marker);
             live.push(found.live);
         }
-        let port = item.port.unwrap_or(0);
+        let port = assignment.port.unwrap_or(0);
         let mut is_relayed = false;
-        let mut stream = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
+        let mut stream = dial(&self.context, &assignment.peer, port, &handshake, &mut is_relayed).await?;
         // A replication keeps its connection for months, so if it is relayed, try once more to connect directly. The first direct attempt may have failed only because the standby node was still starting.
         if std::mem::take(&mut is_relayed) {
-            stream = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
+            stream = dial(&self.context, &assignment.peer, port, &handshake, &mut is_relayed).await?;
         }
         let replicator = TRANSFER
             .start_replicator(stream, dirs, Options::default())
@@ -181,9 +181,9 @@ impl Source for RoundRunner {
     }
 }
 
-fn handshake(store: &Store, item: &ReplicationAssignment, volume: &str) -> Handshake {
+fn handshake(store: &Store, assignment: &ReplicationAssignment, volume: &str) -> Handshake {
     Handshake {
-        id: item.id.clone(),
+        id: assignment.id.clone(),
         volume: volume.to_string(),
         root_uid: store.root_uid(),
         ..Handshake::default()
@@ -197,28 +197,28 @@ pub async fn fetch(
     recovery_point: &RecoveryPoint,
     dirs: &[VolumeDir],
 ) -> Result<(), VolumeError> {
-    let item = context
+    let assignment = context
         .desired
         .borrow()
-        .items
+        .assignments
         .replications
         .get(&recovery_point.replication_id)
         .cloned();
-    let item = item.ok_or_else(|| VolumeError::permanent("the copy was removed"))?;
-    for VolumeDir { volume, dir: folder } in dirs {
+    let assignment = assignment.ok_or_else(|| VolumeError::permanent("the copy was removed"))?;
+    for VolumeDir { volume, dir: dir } in dirs {
         let handshake = Handshake {
             recovery_point: Some(recovery_point.at),
-            ..handshake(store, &item, volume)
+            ..handshake(store, &assignment, volume)
         };
-        let line = dial(
+        let stream = dial(
             context,
-            &item.peer,
-            item.port.unwrap_or(0),
+            &assignment.peer,
+            assignment.port.unwrap_or(0),
             &handshake,
             &mut false,
         )
         .await?;
-        TRANSFER.receive(line, folder.clone(), Options::default()).await?;
+        TRANSFER.receive(stream, dir.clone(), Options::default()).await?;
     }
     Ok(())
 }

@@ -38,26 +38,29 @@ pub trait Source: Sync {
 
 pub async fn run(
     host: &impl Source,
-    item: watch::Receiver<ReplicationAssignment>,
+    assignment: watch::Receiver<ReplicationAssignment>,
     status: &watch::Sender<ReplicationStatus>,
 ) {
     loop {
-        until(&item, |item| !item.is_paused && item.port.is_some()).await;
+        until(&assignment, |assignment| {
+            !assignment.is_paused && assignment.port.is_some()
+        })
+        .await;
         tokio::select! {
-            () = until(&item, |item| item.is_paused) => {}
-            () = replicate(host, &item, status) => {}
+            () = until(&assignment, |assignment| assignment.is_paused) => {}
+            () = replicate(host, &assignment, status) => {}
         }
     }
 }
 
 async fn replicate(
     host: &impl Source,
-    item: &watch::Receiver<ReplicationAssignment>,
+    assignment: &watch::Receiver<ReplicationAssignment>,
     status: &watch::Sender<ReplicationStatus>,
 ) {
     let mut failures = 0;
     loop {
-        let Err(error) = run_session(host, item, status, &mut failures).await;
+        let Err(error) = run_session(host, assignment, status, &mut failures).await;
         let (first, max) = if error.is_transient {
             TRANSIENT_BACKOFF
         } else {
@@ -80,7 +83,7 @@ async fn replicate(
 
 async fn run_session(
     host: &impl Source,
-    item: &watch::Receiver<ReplicationAssignment>,
+    assignment: &watch::Receiver<ReplicationAssignment>,
     status: &watch::Sender<ReplicationStatus>,
     failures: &mut u32,
 ) -> Result<std::convert::Infallible, VolumeError> {
@@ -103,10 +106,10 @@ async fn run_session(
         // At least a fifth of the time is left for other work, however long a round takes.
         let earliest = Instant::now() + began.elapsed() / 4;
         loop {
-            let interval = item.borrow().interval;
+            let interval = assignment.borrow().interval;
             tokio::select! {
                 () = sleep_until(earliest.max(began + round_interval(Duration::from_nanos(interval.unsigned_abs()), skipped))) => break,
-                () = until(item, |item| item.interval != interval) => {}
+                () = until(assignment, |assignment| assignment.interval != interval) => {}
                 error = host.wait_disconnected(&mut session) => return Err(error),
             }
         }

@@ -22,11 +22,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 pub async fn run(
     standby_store: &StandbyStore,
     listener: &Listener,
-    item: watch::Receiver<ReplicationAssignment>,
+    assignment: watch::Receiver<ReplicationAssignment>,
     generation: u64,
     status: &watch::Sender<ReplicationStatus>,
 ) {
-    let id = item.borrow().id.clone();
+    let id = assignment.borrow().id.clone();
     let report_error = |error: VolumeError| {
         let reported = ReplicationStatus {
             error: error.text.clone(),
@@ -44,9 +44,17 @@ pub async fn run(
         sleep(RETRY_TIMEOUT / 10).await;
     };
     let (port, connections) = listener.open(id.clone()).await;
-    let session = |arrival| serve(standby_store, item.borrow().clone(), generation, arrival, &state);
+    let session = |accepted| {
+        serve(
+            standby_store,
+            assignment.borrow().clone(),
+            generation,
+            accepted,
+            &state,
+        )
+    };
     tokio::join!(
-        accept(connections, &item, session, report_error),
+        accept(connections, &assignment, session, report_error),
         publish_status(state.subscribe(), port, status)
     );
 }
@@ -54,7 +62,7 @@ pub async fn run(
 /// Serves the newest connection, unless the replication is paused.
 async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
     mut connections: mpsc::Receiver<C>,
-    item: &watch::Receiver<ReplicationAssignment>,
+    assignment: &watch::Receiver<ReplicationAssignment>,
     serve: impl Fn(C) -> F,
     report: impl Fn(VolumeError),
 ) {
@@ -64,10 +72,10 @@ async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
             // A new connection means that the source has abandoned the previous one, even if it still looks
             // open here.
             Some(connection) = connections.recv() => {
-                let is_paused = item.borrow().is_paused;
+                let is_paused = assignment.borrow().is_paused;
                 session = (!is_paused).then(|| Box::pin(serve(connection)));
             }
-            () = until(item, |item| item.is_paused), if session.is_some() => session = None,
+            () = until(assignment, |assignment| assignment.is_paused), if session.is_some() => session = None,
             Some(ended) = OptionFuture::from(session.as_mut()) => {
                 session = None;
                 // The source reports a broken connection itself.
@@ -80,7 +88,7 @@ async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
 
 async fn serve(
     standby_store: &StandbyStore,
-    item: ReplicationAssignment,
+    assignment: ReplicationAssignment,
     generation: u64,
     (number, connection): AcceptedConnection,
     state: &watch::Sender<StandbyStatus>,
@@ -96,14 +104,14 @@ async fn serve(
             .await
             .map_err(|error| VolumeError::transient(error.to_string())),
         None => match TRANSFER
-            .run_standby(stream, location, item.volumes.len(), options, state)
+            .run_standby(stream, location, assignment.volumes.len(), options, state)
             .await
         {
             Err(skep_storage::Error::Peer { text, .. }) => Err(VolumeError::transient(text)),
             Err(error @ skep_storage::Error::DiskFull { .. })
-                if standby_store.load_state(&item.id).await?.at == 0 =>
+                if standby_store.load_state(&assignment.id).await?.at == 0 =>
             {
-                standby_store.discard(&item.id).await?;
+                standby_store.discard(&assignment.id).await?;
                 state.send_replace(StandbyStatus::default());
                 Err(error.into())
             }

@@ -106,16 +106,16 @@ impl StandbyStore {
     }
 
     /// Restores a standby's newest recovery point into the move's incoming directories, for a failover. Idempotent.
-    pub async fn unpack(&self, id: &str, item: &MoveAssignment) -> Result<(), VolumeError> {
+    pub async fn unpack(&self, id: &str, assignment: &MoveAssignment) -> Result<(), VolumeError> {
         let dir = self.root().await?.join(id);
         let mut dirs = Vec::new();
         let handshake = in_place(|| stored_handshake(&dir))?;
         self.store.ensure_same_users(handshake.root_uid)?;
         let mut labels = handshake.volumes.into_iter();
-        for volume in &item.volumes {
+        for volume in &assignment.volumes {
             let incoming = self
                 .store
-                .create_incoming(item, volume, labels.next().unwrap_or_default().labels)
+                .create_incoming(assignment, volume, labels.next().unwrap_or_default().labels)
                 .await?;
             let volume = volume.clone();
             let emptied = incoming.clone();

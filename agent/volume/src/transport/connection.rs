@@ -73,8 +73,8 @@ pub async fn dial(
     let mut direct = None;
     if !*is_relayed {
         let connected = dial_directly(context, peer, port).await;
-        let note = |error: &io::Error| tracing::info!(node = peer.name, error = %chain(error), "no direct connection for volumes");
-        direct = connected.inspect_err(note).ok();
+        let log_error = |error: &io::Error| tracing::info!(node = peer.name, error = %chain(error), "no direct connection for volumes");
+        direct = connected.inspect_err(log_error).ok();
     }
     *is_relayed = direct.is_none();
     let connected = async {

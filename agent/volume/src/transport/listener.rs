@@ -46,25 +46,25 @@ struct AcceptTask {
 
 impl Listener {
     pub fn new(context: NodeContext) -> Listener {
-        let (waiting, listening) = Default::default();
+        let (waiters, accept_task) = Default::default();
         Listener {
             context,
-            waiters: waiting,
-            accept_task: listening,
+            waiters,
+            accept_task,
         }
     }
 
     /// Accepts the source's connections for a move or a replication, until the receiver is dropped. The port
     /// is 0 if the node cannot listen.
     pub async fn open(&self, id: String) -> (u16, mpsc::Receiver<AcceptedConnection>) {
-        let (arrivals, connections) = mpsc::channel(1);
-        self.waiters.lock().insert(id, arrivals.clone());
+        let (sender, connections) = mpsc::channel(1);
+        self.waiters.lock().insert(id, sender.clone());
         let listening = self.listen().await;
-        let waiting = self.waiters.clone();
+        let waiters = self.waiters.clone();
         let port = listening.port;
         tokio::spawn(async move {
-            arrivals.closed().await;
-            waiting.lock().retain(|_, arrivals| !arrivals.is_closed());
+            sender.closed().await;
+            waiters.lock().retain(|_, sender| !sender.is_closed());
             drop(listening);
         });
         (port, connections)
@@ -96,9 +96,9 @@ impl Listener {
 /// Binds to the node's swarm address. Behind NAT no interface has that address, so this falls back to the
 /// wildcard address.
 async fn bind(address: &str) -> io::Result<TcpListener> {
-    let own: IpAddr = address.parse().map_err(io::Error::other)?;
-    let any = wildcard(own);
-    for address in [(own, PORT), (any, PORT), (own, 0)] {
+    let local_ip: IpAddr = address.parse().map_err(io::Error::other)?;
+    let any = wildcard(local_ip);
+    for address in [(local_ip, PORT), (any, PORT), (local_ip, 0)] {
         if let Ok(listener) = TcpListener::bind(address).await {
             return Ok(listener);
         }
@@ -115,7 +115,7 @@ async fn accept(
     listener: Option<TcpListener>,
     mut requests: broadcast::Receiver<TunnelRequest>,
     context: NodeContext,
-    waiting: Waiters,
+    waiters: Waiters,
 ) {
     let mut handshakes = JoinSet::new();
     loop {
@@ -136,21 +136,21 @@ async fn accept(
         };
         let is_served = match &incoming {
             Incoming::Direct(_) => handshakes.len() < MAX_HANDSHAKES,
-            Incoming::Relayed(request) => waiting.lock().contains_key(&request.move_id),
+            Incoming::Relayed(request) => waiters.lock().contains_key(&request.move_id),
         };
         if is_served {
-            handshakes.spawn(admit(incoming, context.clone(), waiting.clone()));
+            handshakes.spawn(admit(incoming, context.clone(), waiters.clone()));
         }
     }
 }
 
-async fn admit(incoming: Incoming, context: NodeContext, waiting: Waiters) {
+async fn admit(incoming: Incoming, context: NodeContext, waiters: Waiters) {
     let accepted = timeout(HANDSHAKE_TIMEOUT, accept_handshake(incoming, &context)).await;
     match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(arrival) => {
-            let arrivals = waiting.lock().get(&arrival.1.handshake.id).cloned();
-            if let Some(arrivals) = arrivals {
-                drop(arrivals.send(arrival).await);
+        Ok(connection) => {
+            let waiter = waiters.lock().get(&connection.1.handshake.id).cloned();
+            if let Some(waiter) = waiter {
+                drop(waiter.send(connection).await);
             }
         }
         Err(error) => tracing::debug!(error = %chain(&error), "refused a connection for volumes"),
@@ -169,20 +169,20 @@ async fn accept_handshake(incoming: Incoming, context: &NodeContext) -> io::Resu
             .await
             .map_err(io::Error::other)?,
     };
-    let (identity, items) = (
+    let (identity, assignments) = (
         context.identity.borrow().clone(),
-        context.desired.borrow().items.clone(),
+        context.desired.borrow().assignments.clone(),
     );
-    let moves = items
+    let moves = assignments
         .moves
         .values()
-        .filter(|item| !item.is_source)
-        .map(|item| (&item.id, &item.peer, &item.volumes));
-    let replications = items
+        .filter(|assignment| !assignment.is_source)
+        .map(|assignment| (&assignment.id, &assignment.peer, &assignment.volumes));
+    let replications = assignments
         .replications
         .values()
-        .filter(|item| !item.is_source)
-        .map(|item| (&item.id, &item.peer, &item.volumes));
+        .filter(|assignment| !assignment.is_source)
+        .map(|assignment| (&assignment.id, &assignment.peer, &assignment.volumes));
     let expected: Vec<_> = moves.chain(replications).collect();
     let sources: Vec<MovePeer> = expected
         .iter()

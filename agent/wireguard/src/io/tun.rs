@@ -88,13 +88,13 @@ impl IpRecv for Tun {
     ) -> io::Result<impl Iterator<Item = Packet<Ip>> + Send + 'a> {
         let Self {
             device,
-            overflow: rest,
+            overflow: overflow,
         } = self;
         let mut packets = Vec::new();
         device
             .async_io(Interest::READABLE, |device| {
                 while packets.len() < MAX_BATCH_SIZE {
-                    match read_packet(device, pool, rest) {
+                    match read_packet(device, pool, overflow) {
                         Ok(packet) => packets.push(packet),
                         Err(Errno::EAGAIN) if !packets.is_empty() => break,
                         Err(error) => return Err(error.into()),
@@ -122,8 +122,8 @@ fn read_packet(device: &OwnedFd, pool: &PacketBufPool, overflow: &mut [u8]) -> R
         &mut [IoSliceMut::new(&mut packet), IoSliceMut::new(overflow)],
     )?;
     packet.truncate(length);
-    if let Some(more) = length.checked_sub(capacity) {
-        packet.buf_mut().extend_from_slice(&overflow[..more]);
+    if let Some(overflow_len) = length.checked_sub(capacity) {
+        packet.buf_mut().extend_from_slice(&overflow[..overflow_len]);
     }
     Ok(packet)
 }

@@ -12,7 +12,7 @@ use crate::core::query::Query;
 use crate::io::engine::read_json_response;
 use crate::overlays::known_networks;
 use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
-use crate::response::{ApiResult, json as json_answer};
+use crate::response::{ApiResult, json as json_response};
 
 pub(super) async fn list(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
     let local_networks = known_networks(api.daemon.as_ref());
@@ -43,7 +43,7 @@ pub(super) async fn forward_and_rewrite(api: &Api, call: ApiRequest) -> ApiResul
     let ports = api.daemon.host_ports();
     let containers = match &mut value {
         Value::Array(containers) => containers.as_mut_slice(),
-        one => std::slice::from_mut(one),
+        single => std::slice::from_mut(single),
     };
     for container in containers {
         local_networks.rewrite_container(container);
@@ -55,5 +55,5 @@ pub(super) async fn forward_and_rewrite(api: &Api, call: ApiRequest) -> ApiResul
         });
         default_route::hide_option(container);
     }
-    json_answer(StatusCode::OK, &value)
+    json_response(StatusCode::OK, &value)
 }

@@ -233,10 +233,10 @@ pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Va
         .find(|name| mode_names.contains(&name.as_str()))
         .or_else(|| endpoints.keys().next())
         .cloned();
-    let (kept, rest): (Vec<_>, Vec<_>) = std::mem::take(endpoints)
+    let (retained, rest): (Vec<_>, Vec<_>) = std::mem::take(endpoints)
         .into_iter()
         .partition(|(name, _)| Some(name) == keep.as_ref());
-    endpoints.extend(kept);
+    endpoints.extend(retained);
     rest
 }
 

@@ -14,7 +14,7 @@ use skep_orchestrator::ipam::Subnets;
 use skep_orchestrator::network::encryption::is_encrypted;
 use skep_orchestrator::overview::{self, ServiceTasks};
 use skep_orchestrator::state::{
-    ClusterState, Records, SlotKey, has_ended, is_wanted, node_name, slot_key_of,
+    ClusterState, Records, SlotKey, has_ended, node_name, should_run, slot_key_of,
 };
 use skep_orchestrator::task_diff::is_up_to_date;
 
@@ -153,7 +153,7 @@ fn node(subnets: &Subnets, node: &Node, leader: Option<&str>) -> Value {
 fn services(state: &ClusterState) -> impl Iterator<Item = (&str, Value)> {
     let is_strict = is_strict(state);
     let services = overview::services(state).into_iter();
-    services.map(move |one| (one.service.id.as_str(), service(state, &one, is_strict)))
+    services.map(move |entry| (entry.service.id.as_str(), service(state, &entry, is_strict)))
 }
 
 fn service(state: &ClusterState, counted: &ServiceTasks, is_strict: bool) -> Value {
@@ -204,9 +204,9 @@ fn update_progress(state: &ClusterState, service: &Service, status: &UpdateStatu
         let node = state.nodes.get(&task.node_id).map(|node| &**node);
         task.status.state() == TaskState::Running && is_up_to_date(service, task, node)
     };
-    let wanted = tasks.iter().filter(|task| is_wanted(task));
-    let slots: BTreeSet<_> = wanted.clone().map(|task| slot_key_of(task)).collect();
-    let done: BTreeSet<_> = wanted.filter(is_new).map(|task| slot_key_of(task)).collect();
+    let desired = tasks.iter().filter(|task| should_run(task));
+    let slots: BTreeSet<_> = desired.clone().map(|task| slot_key_of(task)).collect();
+    let done: BTreeSet<_> = desired.filter(is_new).map(|task| slot_key_of(task)).collect();
     json!({
         "state": status.state,
         "message": status.message,

@@ -69,8 +69,10 @@ pub fn move_mac_address(body: &mut Value) {
     let first = endpoints.get(mode.unwrap_or("default"));
     let address = first.and_then(|endpoint| endpoint["MacAddress"].as_str());
     let address = address.filter(|address| !address.is_empty()).map(str::to_string);
-    let has_one = body["MacAddress"].as_str().is_some_and(|own| !own.is_empty());
-    if let (Some(address), false) = (address, has_one) {
+    let has_address = body["MacAddress"]
+        .as_str()
+        .is_some_and(|current| !current.is_empty());
+    if let (Some(address), false) = (address, has_address) {
         body["MacAddress"] = json!(address);
     }
 }

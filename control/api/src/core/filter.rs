@@ -22,9 +22,9 @@ pub enum FilterError {
 
 impl Filters {
     /// Parses the query value. Rejects keys that are not in `allowed_keys`.
-    pub fn parse(text: &str, known: &[&str]) -> Result<Filters, FilterError> {
+    pub fn parse(text: &str, allowed_keys: &[&str]) -> Result<Filters, FilterError> {
         let filters = Filters::parse_any(text)?;
-        match filters.0.keys().find(|key| !known.contains(&key.as_str())) {
+        match filters.0.keys().find(|key| !allowed_keys.contains(&key.as_str())) {
             Some(key) => Err(FilterError::Key(key.clone())),
             None => Ok(filters),
         }
@@ -92,12 +92,12 @@ impl Filters {
 
     /// Whether `key` has no filter, or one of its values equals `actual`.
     pub fn matches_exact(&self, key: &str, actual: &str) -> bool {
-        self.matches_any(key, |wanted| wanted == actual)
+        self.matches_any(key, |value| value == actual)
     }
 
     /// Whether `key` has no filter, or one of its values is a prefix of `actual`.
     pub fn matches_prefix(&self, key: &str, actual: &str) -> bool {
-        self.matches_any(key, |wanted| actual.starts_with(wanted))
+        self.matches_any(key, |prefix| actual.starts_with(prefix))
     }
 
     pub fn matches_any(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
@@ -107,9 +107,9 @@ impl Filters {
 
     /// Whether every `k` or `k=v` of `key` is among `labels`.
     pub fn matches_labels(&self, key: &str, labels: &Labels) -> bool {
-        self.get(key).iter().all(|wanted| match wanted.split_once('=') {
+        self.get(key).iter().all(|filter| match filter.split_once('=') {
             Some((name, value)) => labels.get(name).is_some_and(|actual| actual == value),
-            None => labels.contains_key(wanted),
+            None => labels.contains_key(filter),
         })
     }
 

@@ -48,7 +48,7 @@ fn find<'a, T>(
     }
     match matches.as_slice() {
         [] => Err(not_found()),
-        [one] => Ok(one),
+        [only] => Ok(only),
         many => Err(FindError::Ambiguous {
             kind,
             reference: reference.to_string(),

@@ -25,8 +25,8 @@ pub struct Load {
 }
 
 /// Computes the load of the nodes and tasks that are in both measurements. `previous` is the previous result.
-pub fn load(before: &Measurements, now: &Measurements, previous: Option<&Load>) -> Load {
-    let both = now.iter().filter_map(|(id, new)| {
+pub fn load(before: &Measurements, current: &Measurements, previous: Option<&Load>) -> Load {
+    let both = current.iter().filter_map(|(id, new)| {
         let old = before.get(id).filter(|old| new.at > old.at)?;
         Some((id, old, new, new.at.abs_diff(old.at) as f64 / NANOS_PER_SECOND))
     });

@@ -198,19 +198,21 @@ impl LogFormat {
 
     /// Writes one line from the Engine: `[time ][details ]text`.
     fn rewrite(&self, line: &Line, out: &mut Vec<u8>) {
-        let (own, text) = split_word(line.rest, !self.details.is_empty());
+        let (engine_details, text) = split_word(line.rest, !self.details.is_empty());
         let time = if self.timestamps { line.time } else { &[] };
         let mut payload = time.to_vec();
         if !self.details.is_empty() {
-            let own = String::from_utf8_lossy(own);
+            let engine_details = String::from_utf8_lossy(engine_details);
             let key = |pair: &str| pair.split('=').next().unwrap_or_default().to_string();
-            let ours: Vec<String> = self.details.iter().map(|pair| key(pair)).collect();
+            let swarm_keys: Vec<String> = self.details.iter().map(|pair| key(pair)).collect();
             // The swarm's keys override the Engine's.
-            let own = own
+            let engine_details = engine_details
                 .trim_end()
                 .split(',')
-                .filter(|pair| !pair.is_empty() && !ours.contains(&key(pair)));
-            let mut pairs: Vec<&str> = own.chain(self.details.iter().map(String::as_str)).collect();
+                .filter(|pair| !pair.is_empty() && !swarm_keys.contains(&key(pair)));
+            let mut pairs: Vec<&str> = engine_details
+                .chain(self.details.iter().map(String::as_str))
+                .collect();
             pairs.sort_unstable();
             payload.extend_from_slice(pairs.join(",").as_bytes());
             payload.push(b' ');

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use skep_model::inventory::Inventory;
 use skep_model::{MovePhase, Node, NodeState, StringEnum, TaskState, VolumeMove};
-use skep_orchestrator::state::{ClusterState, is_wanted, node_name};
+use skep_orchestrator::state::{ClusterState, node_name, should_run};
 use skep_orchestrator::volume::moves::{MoveGroup, VolumeUsers};
 use skep_orchestrator::volume_data::local;
 
@@ -53,7 +53,7 @@ impl Target<'_> {
         self.inventory
             .volumes
             .get(volume)
-            .is_some_and(|held| !held.is_empty)
+            .is_some_and(|volume_info| !volume_info.is_empty)
     }
 }
 
@@ -70,8 +70,8 @@ pub struct MoveSelection<'a> {
 /// Why the volume cannot move to any node. `inventory` is what the volume's node reported.
 pub fn failed_precondition(users: &VolumeUsers, inventory: &Inventory, volume: &str) -> Option<String> {
     let group = users.group(&[volume.to_string()]);
-    let of_node = |volume: &String| match inventory.volumes.get(volume) {
-        Some(held) => held
+    let check_inventory = |volume: &String| match inventory.volumes.get(volume) {
+        Some(info) => info
             .failed_precondition
             .as_ref()
             .map(|reason| format!("{volume} {reason}")),
@@ -81,15 +81,15 @@ pub fn failed_precondition(users: &VolumeUsers, inventory: &Inventory, volume: &
         true => Some("an anonymous volume belongs to one container".to_string()),
         false => group
             .failed_precondition()
-            .or_else(|| group.volumes.iter().find_map(of_node)),
+            .or_else(|| group.volumes.iter().find_map(check_inventory)),
     }
 }
 
 /// Returns the volumes that `--from` moves: those that tasks use, and all other named volumes with data.
 /// Retained data is left out.
 pub fn all_volumes(users: &VolumeUsers, inventory: &Inventory) -> Vec<String> {
-    let held = inventory.volumes.iter();
-    let unused = held.filter(|(name, held)| !is_anonymous(name) && !held.is_empty && !held.is_retained);
+    let info = inventory.volumes.iter();
+    let unused = info.filter(|(name, info)| !is_anonymous(name) && !info.is_empty && !info.is_retained);
     let mut all = users.volumes();
     all.extend(unused.map(|(name, _)| name.as_str()));
     all.into_iter().map(str::to_string).collect()
@@ -116,15 +116,15 @@ pub fn propose(
         }
         let group = users.group(std::slice::from_ref(seed));
         seen.extend(group.volumes.iter().cloned());
-        let is_doubtful = !selection.is_named && !users.volumes().contains(seed.as_str());
+        let is_unused_and_implicit = !selection.is_named && !users.volumes().contains(seed.as_str());
         let name_collision = targets
             .iter()
-            .find(|target| is_doubtful && target.has_data_in(seed));
-        let doubt = name_collision.map(|other| {
+            .find(|target| is_unused_and_implicit && target.has_data_in(seed));
+        let collision_reason = name_collision.map(|other| {
             let other = node_name(other.node);
             format!("no task uses it, and {other} has a volume of the same name. If this is the one that counts, move it by its name")
         });
-        let chosen = match failed_precondition(users, inventory, seed).or(doubt) {
+        let chosen = match failed_precondition(users, inventory, seed).or(collision_reason) {
             Some(reason) => Err(reason),
             None => choose_target(&group, inventory, selection, &placed, &mut targets),
         };
@@ -217,7 +217,7 @@ fn space_after(
             .inventory
             .volumes
             .get(volume)
-            .and_then(|held| held.failed_precondition.as_ref())
+            .and_then(|info| info.failed_precondition.as_ref())
         {
             return Err(format!("on {name}, {volume} {reason}"));
         }
@@ -229,12 +229,13 @@ fn space_after(
         let bytes = inventory
             .volumes
             .get(volume)
-            .and_then(|held| held.bytes)
+            .and_then(|info| info.bytes)
             .unwrap_or(0);
         let needs = bytes.div_ceil(1 << 20);
         let has = *free >> 20;
-        let lacks = || format!("{name} has no room: {volume} needs {needs} MiB, and {has} MiB are available");
-        *free = free.checked_sub(bytes).ok_or_else(lacks)?;
+        let no_space_error =
+            || format!("{name} has no room: {volume} needs {needs} MiB, and {has} MiB are available");
+        *free = free.checked_sub(bytes).ok_or_else(no_space_error)?;
     }
     Ok(after)
 }
@@ -291,8 +292,8 @@ pub fn rows(state: &ClusterState) -> Vec<MoveRow> {
 fn row(state: &ClusterState, volume_move: &VolumeMove) -> MoveRow {
     let from = state.name_of_node(&volume_move.from);
     let to = state.name_of_node(&volume_move.to);
-    let kept = [(from, &volume_move.source), (to, &volume_move.target)].into_iter();
-    let kept = kept.flat_map(|(node, side)| {
+    let retained = [(from, &volume_move.source), (to, &volume_move.target)].into_iter();
+    let retained = retained.flat_map(|(node, side)| {
         side.retained.iter().map(move |name| RetainedVolume {
             name: name.clone(),
             node: node.to_string(),
@@ -311,7 +312,7 @@ fn row(state: &ClusterState, volume_move: &VolumeMove) -> MoveRow {
         error: volume_move.error.clone(),
         is_finished: volume_move.phase().is_decided() && waits_for.is_empty(),
         waits_for,
-        kept: kept.collect(),
+        kept: retained.collect(),
         pass: volume_move.source.pass,
         total_bytes: volume_move.source.total_bytes,
         done_bytes: volume_move.source.done_bytes,
@@ -368,13 +369,13 @@ fn starting_tasks(state: &ClusterState, volume_move: &VolumeMove) -> Vec<String>
     };
     let tasks = state.tasks.values().filter(|task| {
         let is_starting =
-            is_wanted(task) && task.job_iteration.is_none() && task.status.state() != TaskState::Running;
+            should_run(task) && task.job_iteration.is_none() && task.status.state() != TaskState::Running;
         is_starting && task.volume_node == *node_id && local::uses(state, task, &volume_move.volumes)
     });
     let text = tasks.map(|task| {
-        let word = task.status.state().as_str();
+        let task_state = task.status.state().as_str();
         let err = &task.status.err;
-        format!("{}.{}: {word} {err}", task.service.name, task.slot)
+        format!("{}.{}: {task_state} {err}", task.service.name, task.slot)
             .trim_end()
             .to_string()
     });

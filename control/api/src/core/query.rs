@@ -9,8 +9,8 @@ pub struct Query(Vec<(String, String)>);
 
 impl Query {
     pub fn parse(text: &str) -> Query {
-        let pairs = text.split('&').filter(|part| !part.is_empty()).map(|part| {
-            let (key, value) = part.split_once('=').unwrap_or((part, ""));
+        let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
+            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             (decode(key, true), decode(value, true))
         });
         Query(pairs.collect())
@@ -74,7 +74,7 @@ pub fn encode(text: &str) -> String {
 /// and `a//b`. No object has such a name, and a router that cleans paths, as Go's does, would route the
 /// request elsewhere.
 pub fn encode_name(name: &str) -> Option<String> {
-    let is_clean = name.split('/').all(|part| !matches!(part, "" | "." | ".."));
+    let is_clean = name.split('/').all(|segment| !matches!(segment, "" | "." | ".."));
     is_clean.then(|| encode(name))
 }
 

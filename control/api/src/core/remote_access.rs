@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_model::{Assignments, Task, TaskState, Timestamp};
-use skep_orchestrator::state::{ClusterState, is_wanted};
+use skep_orchestrator::state::{ClusterState, should_run};
 
 use super::event::Event;
 
@@ -68,7 +68,7 @@ pub fn find_task<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc
 pub fn forward_target<'a>(
     state: &'a ClusterState,
     reference: &str,
-    own_id: &str,
+    local_node_id: &str,
 ) -> Result<&'a Arc<Task>, String> {
     let runs =
         |task: &&Arc<Task>| task.status.state() == TaskState::Running && !task_container_id(task).is_empty();
@@ -81,15 +81,20 @@ pub fn forward_target<'a>(
     };
     let tasks = state.tasks.values().filter(|task| task.service_id == service.id);
     // Deterministic, so the same task is chosen for as long as it runs.
-    let best = tasks
-        .filter(runs)
-        .min_by_key(|task| (!is_wanted(task), task.node_id != own_id, task.slot, &task.id));
+    let best = tasks.filter(runs).min_by_key(|task| {
+        (
+            !should_run(task),
+            task.node_id != local_node_id,
+            task.slot,
+            &task.id,
+        )
+    });
     best.ok_or_else(|| format!("service {reference} has no task that runs: skep explain {reference}"))
 }
 
 /// Resolves `reference` among this node's own tasks, and returns the container's name.
-pub fn local_container_name(items: &Assignments, node_id: &str, reference: &str) -> Option<String> {
-    let tasks = items.tasks.values().filter(|task| {
+pub fn local_container_name(assignments: &Assignments, node_id: &str, reference: &str) -> Option<String> {
+    let tasks = assignments.tasks.values().filter(|task| {
         let slot_or_node = task.slot_or_node_id(node_id);
         is_named(reference, &task.service.name, &slot_or_node, &task.id)
     });

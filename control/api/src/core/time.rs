@@ -11,12 +11,12 @@ pub fn parse_timestamp(text: &str) -> Option<Timestamp> {
             .clamp(Timestamp::MIN.into(), Timestamp::MAX.into());
         return Timestamp::try_from(nanoseconds).ok();
     }
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let whole: i64 = whole.parse().ok()?;
+    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let seconds: i64 = seconds.parse().ok()?;
     let digits: String = fraction.chars().chain("000000000".chars()).take(9).collect();
     let nanoseconds: i64 = digits.parse().ok()?;
     // Out-of-range times saturate.
-    Some(whole.saturating_mul(1_000_000_000).saturating_add(nanoseconds))
+    Some(seconds.saturating_mul(1_000_000_000).saturating_add(nanoseconds))
 }
 
 #[cfg(test)]

@@ -33,12 +33,12 @@ pub fn rows(
         .map(|path| json!({"Name": path, "Driver": "folder"}))
         .collect();
     all.extend(listed["Volumes"].as_array().into_iter().flatten().cloned());
-    all.sort_by(|one, other| one["Name"].as_str().cmp(&other["Name"].as_str()));
+    all.sort_by(|a, b| a["Name"].as_str().cmp(&b["Name"].as_str()));
     let policy = Policy::for_node(state, &node.id);
     let groups = policy::groups_on_node(state, &node.id);
     let row = |volume: &Value| {
         let name = volume["Name"].as_str().unwrap_or("");
-        let held = inventory.and_then(|inventory| inventory.volumes.get(name));
+        let measured = inventory.and_then(|inventory| inventory.volumes.get(name));
         let mut services = running_services(state, node, name);
         services.extend(users.services_of(name));
         let mut moves = state.volume_moves.values();
@@ -60,8 +60,8 @@ pub fn rows(
             driver: volume["Driver"].as_str().map(String::from),
             created: volume["CreatedAt"].as_str().map(String::from),
             services: services.into_iter().map(String::from).collect(),
-            bytes: held.and_then(|held| held.bytes),
-            is_retained: held.is_some_and(|held| held.is_retained),
+            bytes: measured.and_then(|measured| measured.bytes),
+            is_retained: measured.is_some_and(|measured| measured.is_retained),
             failed_precondition: inventory.and_then(|inventory| failed_precondition(users, inventory, name)),
             moving_to: moving.map(|volume_move| state.name_of_node(&volume_move.to).to_string()),
             copy: group

@@ -175,13 +175,13 @@ impl Engine {
     /// in the background.
     pub async fn version_range(&self) -> Result<EngineRange, EngineError> {
         let VersionCache {
-            requested_at: asked,
+            requested_at: requested_at,
             range,
         } = *self.version_cache.lock();
         let Some(range) = range else {
             return self.fetch_version_range().await;
         };
-        if asked.is_some_and(|asked| asked.elapsed() < VERSION_TTL) {
+        if requested_at.is_some_and(|requested_at| requested_at.elapsed() < VERSION_TTL) {
             return Ok(range);
         }
         self.version_cache.lock().requested_at = Some(Instant::now());

@@ -54,16 +54,16 @@ impl LogCollector {
     /// Reads the logs once, without following. Unreadable logs are reported at the end.
     pub(super) async fn read_all(self: &Arc<Self>) {
         let state = self.manager.state().borrow().clone();
-        let is_one = matches!(self.selector, Selector::Task(_));
+        let is_single_task = matches!(self.selector, Selector::Task(_));
         let mut failures = BTreeSet::new();
         let mut logs = JoinSet::new();
         for task in self.selector.tasks(&state) {
             // Swarm omits tasks that are not running yet.
-            let has_log =
-                task.status.container.is_some() && (is_one || task.status.state() >= TaskState::Running);
+            let has_log = task.status.container.is_some()
+                && (is_single_task || task.status.state() >= TaskState::Running);
             if !task.node_id.is_empty() && has_log {
                 logs.spawn(Arc::clone(self).read(task));
-            } else if task.node_id.is_empty() && is_one {
+            } else if task.node_id.is_empty() && is_single_task {
                 failures.insert(format!("task {} has not been scheduled", task.id));
             }
         }
@@ -110,10 +110,10 @@ impl LogCollector {
     }
 
     /// Builds the format of a task's log lines. `engine_timestamps` says whether timestamps were requested from the Engine.
-    pub(super) fn log_format(&self, task: &Task, timed: bool) -> LogFormat {
+    pub(super) fn log_format(&self, task: &Task, engine_timestamps: bool) -> LogFormat {
         LogFormat {
             details: if self.details { details(task) } else { Vec::new() },
-            engine_timestamps: timed,
+            engine_timestamps,
             timestamps: self.timestamps,
             tty: self.tty,
         }

@@ -62,10 +62,10 @@ struct Follower {
 
 impl Follower {
     /// `was_running` says whether the task was running before the request. `tail` applies only to such tasks; the logs of newer tasks are read in full.
-    fn new(collector: Arc<LogCollector>, task_id: String, is_old: bool) -> Follower {
+    fn new(collector: Arc<LogCollector>, task_id: String, was_running: bool) -> Follower {
         let mut query = collector.query.clone();
         query.set("timestamps", "1".to_string());
-        if !is_old {
+        if !was_running {
             query.remove("tail");
         }
         Follower {
@@ -182,16 +182,16 @@ pub(super) struct Stopped;
 /// Follows the logs of all selected tasks, and of tasks that start later.
 pub async fn follow_all(collector: &Arc<LogCollector>) -> Result<(), Stopped> {
     let mut states = collector.manager.state();
-    let mut known: BTreeSet<String> = BTreeSet::new();
+    let mut followed: BTreeSet<String> = BTreeSet::new();
     let mut is_first = true;
     let mut logs = JoinSet::new();
     loop {
         let state = states.borrow_and_update().clone();
-        known.retain(|id| state.tasks.contains_key(id));
+        followed.retain(|id| state.tasks.contains_key(id));
         for task in collector.selector.tasks(&state) {
-            if known.insert(task.id.clone()) {
-                let is_old = is_first && task.status.state() >= TaskState::Running;
-                logs.spawn(Follower::new(Arc::clone(collector), task.id.clone(), is_old).run());
+            if followed.insert(task.id.clone()) {
+                let was_running = is_first && task.status.state() >= TaskState::Running;
+                logs.spawn(Follower::new(Arc::clone(collector), task.id.clone(), was_running).run());
             }
         }
         is_first = false;

@@ -12,7 +12,7 @@ use crate::core::container::{self, NewAttachment};
 use crate::daemon::ApiError;
 use crate::overlays::{find_overlay, known_networks};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response, take_body};
-use crate::response::{ApiResult, api_error, bad_request, json as json_answer, parse_json};
+use crate::response::{ApiResult, api_error, bad_request, json as json_response, parse_json};
 
 /// Connects a container to an overlay as an attachment of the swarm.
 pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult {
@@ -30,7 +30,7 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     }
     let (status, container) = api.engine.inspect_container(name).await?;
     if status != StatusCode::OK {
-        return json_answer(status, &container);
+        return json_response(status, &container);
     }
     let container_id = container["Id"].as_str().unwrap_or("").to_string();
     let mut request = container::parse_endpoint_request(&target, &body["EndpointConfig"]);

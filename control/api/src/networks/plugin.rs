@@ -16,7 +16,7 @@ use crate::daemon::Membership;
 use crate::io::engine::read_json_response;
 use crate::overlays::{NO_SWARM_MESSAGE, manager_for_scope};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
-use crate::response::{ApiResult, json as json_answer, not_implemented, rpc_error};
+use crate::response::{ApiResult, json as json_response, not_implemented, rpc_error};
 
 /// The Engine's error when the scope `local` is requested for a driver of global scope. The Engine returns it before it calls the driver.
 const GLOBAL_DRIVER_MESSAGE: &str = "cannot downgrade network scope";
@@ -50,7 +50,7 @@ pub async fn create(api: &Api, call: ApiRequest, body: Vec<u8>, request: &Networ
         .as_str()
         .is_some_and(|text| text.starts_with(swarm_scope_error))
     {
-        return json_answer(StatusCode::FORBIDDEN, &error_body);
+        return json_response(StatusCode::FORBIDDEN, &error_body);
     }
     manager_for_scope(api)?;
     let driver = &request.driver;

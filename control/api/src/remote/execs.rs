@@ -27,7 +27,7 @@ impl Execs {
 
     pub fn get(&self, id: &str) -> Option<Arc<RemoteContainer>> {
         let commands = self.0.lock();
-        let found = commands.iter().rev().find(|(known, _)| known == id);
+        let found = commands.iter().rev().find(|(exec_id, _)| exec_id == id);
         found.map(|(_, remote)| Arc::clone(remote))
     }
 }

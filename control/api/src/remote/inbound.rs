@@ -20,24 +20,24 @@ pub struct InboundTunnel {
 /// Rejects requests outside the scope for which the manager opened the connection.
 pub async fn check(
     api: &Api,
-    order: &TunnelRequest,
+    tunnel: &TunnelRequest,
     method: &str,
     segments: &[&str],
 ) -> Result<(), ApiError> {
     match segments {
-        path if order.container_id.is_empty() => match is_node_request(method, path) {
+        path if tunnel.container_id.is_empty() => match is_node_request(method, path) {
             true => Ok(()),
             false => Err(forbidden()),
         },
-        ["containers", id, action @ ..] if *id == order.container_id && is_allowed(method, action) => {
-            authorize_task(api, order, action).await
+        ["containers", id, action @ ..] if *id == tunnel.container_id && is_allowed(method, action) => {
+            authorize_task(api, tunnel, action).await
         }
-        ["skep", "forward", id] if *id == order.container_id => {
-            authorize_task(api, order, &["forward"]).await
+        ["skep", "forward", id] if *id == tunnel.container_id => {
+            authorize_task(api, tunnel, &["forward"]).await
         }
         ["exec", id, _] => {
             let (status, command) = api.engine.get(&format!("/exec/{}/json", encode(id))).await?;
-            if status == StatusCode::OK && command["ContainerID"] != order.container_id.as_str() {
+            if status == StatusCode::OK && command["ContainerID"] != tunnel.container_id.as_str() {
                 return Err(forbidden());
             }
             Ok(())
@@ -64,12 +64,12 @@ fn forbidden() -> ApiError {
 }
 
 fn publish_access_event(api: &Api, tunnel: &TunnelRequest, name: &str, action: &[&str]) {
-    let items = api.daemon.assignments();
-    let from = items.peers.get(&tunnel.manager_id);
-    let node = items
+    let assignments = api.daemon.assignments();
+    let from = assignments.peers.get(&tunnel.manager_id);
+    let node = assignments
         .swarm
         .as_ref()
-        .and_then(|swarm| items.peers.get(&swarm.self_node_id));
+        .and_then(|swarm| assignments.peers.get(&swarm.self_node_id));
     let access = Access {
         container_id: tunnel.container_id.clone(),
         name: name.to_string(),

@@ -309,7 +309,7 @@ impl ManagerApi for SwarmStub {
         None
     }
 
-    async fn find_led_peer(&self) -> Option<String> {
+    async fn find_peer_with_leader(&self) -> Option<String> {
         None
     }
 

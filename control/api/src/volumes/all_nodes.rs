@@ -115,11 +115,11 @@ impl<'a> NodeClient<'a> {
     /// Removes the volume from the node in the query's `node`, or from the only node that has it.
     async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> ApiResult {
         let records = || skep_orchestrator::volume_data::local::named(self.state, name);
-        let kept = failover::retained_data(self.state)
-            .find(|(kept, _)| *kept == name)
+        let retained = failover::retained_data(self.state)
+            .find(|(retained, _)| *retained == name)
             .map(|(_, volume_move)| &volume_move.from);
         let mut hosts: Vec<&str> = records().map(|record| record.hostname.as_str()).collect();
-        hosts.extend(kept.map(|node_id| self.state.name_of_node(node_id)));
+        hosts.extend(retained.map(|node_id| self.state.name_of_node(node_id)));
         if query.flag("forget") && !hosts.is_empty() {
             self.forget(name, "").await?;
             return ok(&VolumeRemoved {
@@ -158,7 +158,7 @@ impl<'a> NodeClient<'a> {
             self.api
                 .events
                 .publish(volumes::removal_event(node, name, uid, now()));
-            if kept == Some(&node.id) || records().any(|record| record.node_id == node.id) {
+            if retained == Some(&node.id) || records().any(|record| record.node_id == node.id) {
                 self.forget(name, &node.id).await?;
             }
             return ok(&VolumeRemoved {

@@ -32,11 +32,11 @@ impl Watch {
     }
 
     /// If the last reader has gone, clears the slot so that no new reader can subscribe, and returns true.
-    pub(super) fn close_if_unused(&self, own: &Sender) -> bool {
+    pub(super) fn close_if_unused(&self, publisher: &Sender) -> bool {
         let mut slot = self.slot();
-        let is_unused = own.receiver_count() == 0;
+        let is_unused = publisher.receiver_count() == 0;
         if is_unused {
-            slot.take_if(|sender| Arc::ptr_eq(sender, own));
+            slot.take_if(|sender| Arc::ptr_eq(sender, publisher));
         }
         is_unused
     }

@@ -206,7 +206,7 @@ mod tests {
     use skep_model::Role;
 
     use super::*;
-    use crate::ca::subject::parse_names;
+    use crate::ca::subject::parse_claims;
 
     fn subject(raft_id: u64) -> Subject {
         Subject {
@@ -236,7 +236,7 @@ mod tests {
             .sign(&request, &subject(0), now, DEFAULT_NODE_CERT_LIFETIME)
             .unwrap();
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-        let read = parse_names(&der).unwrap();
+        let read = parse_claims(&der).unwrap();
         assert_eq!((&read.subject, read.subject.role()), (&subject(0), Role::Worker));
         assert_eq!((read.issued, read.not_after), (now, now + 90 * 86400));
         assert_eq!(read.key, request.key_digest());
@@ -256,7 +256,7 @@ mod tests {
                 .sign(&request, &subject(3), now, DEFAULT_NODE_CERT_LIFETIME)
                 .unwrap();
             let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-            assert_eq!(parse_names(&der).unwrap().subject, subject(3), "{now}");
+            assert_eq!(parse_claims(&der).unwrap().subject, subject(3), "{now}");
         }
     }
 

@@ -11,7 +11,7 @@ pub fn certificate(names: impl IntoIterator<Item = String>) -> Result<String, rc
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::default();
     for name in names {
-        let read = CertificateParams::new(vec![name]).map(|one| one.subject_alt_names);
+        let read = CertificateParams::new(vec![name]).map(|parsed| parsed.subject_alt_names);
         params.subject_alt_names.extend(read.unwrap_or_default());
     }
     params.distinguished_name = DistinguishedName::new();

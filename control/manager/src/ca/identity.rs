@@ -13,7 +13,7 @@ use skep_common::{FileContext, FileError, disk, if_found};
 use skep_model::{CertClaims, Role};
 
 use super::UnlockKey;
-use super::subject::parse_names;
+use super::subject::parse_claims;
 
 /// A node's certificate. Cheap to clone; the key is PEM text and is never logged.
 #[derive(Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ const LOCKED_KEY_MARKER: &str = "LOCKED PRIVATE KEY";
 impl Identity {
     /// Parses the certificate's subject. Returns `None` if it is not a node certificate.
     pub fn from_pem(cert_pem: String, key_pem: String, root_pem: String) -> Option<Identity> {
-        let subject = read_names(&cert_pem)?.subject;
+        let subject = read_claims(&cert_pem)?.subject;
         Some(Identity {
             role: subject.role(),
             node_id: subject.node_id,
@@ -81,14 +81,14 @@ impl Identity {
 
     /// The node id of the identity in a directory. Works even while the key is locked.
     pub fn stored_node_id(directory: &Path) -> Result<Option<String>, IdentityError> {
-        let names = Identity::stored_names(directory)?;
+        let names = Identity::stored_claims(directory)?;
         Ok(names.map(|names| names.subject.node_id))
     }
 
     /// The fields of the certificate in a directory. Works even while the key is locked.
-    pub fn stored_names(directory: &Path) -> Result<Option<CertClaims>, IdentityError> {
+    pub fn stored_claims(directory: &Path) -> Result<Option<CertClaims>, IdentityError> {
         let bundle = read(&directory.join(CERT_FILE))?;
-        Ok(bundle.and_then(|bundle| read_names(&bundle)))
+        Ok(bundle.and_then(|bundle| read_claims(&bundle)))
     }
 
     /// Loads the identity in a directory, or returns `None` if there is none. `unlock` decrypts a locked key.
@@ -138,15 +138,15 @@ impl Identity {
     }
 
     /// The certificate's fields. `None` if it cannot be parsed, which [`Identity::from_pem`] rules out.
-    pub fn names(&self) -> Option<CertClaims> {
-        read_names(&self.cert_pem)
+    pub fn claims(&self) -> Option<CertClaims> {
+        read_claims(&self.cert_pem)
     }
 }
 
 /// Parses the claims of the first certificate in a PEM text.
-fn read_names(pem: &str) -> Option<CertClaims> {
+fn read_claims(pem: &str) -> Option<CertClaims> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
-    parse_names(&der)
+    parse_claims(&der)
 }
 
 /// Encrypts a key, bound to its certificate. The result holds the nonce and ciphertext in base64.
@@ -237,7 +237,7 @@ mod tests {
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert_eq!(identity.names().unwrap().subject, subject);
+        assert_eq!(identity.claims().unwrap().subject, subject);
         for name in [CERT_FILE, ROOT_FILE] {
             let path = directory.path().join(name);
             let whole = std::fs::read(&path).unwrap();

@@ -30,7 +30,7 @@ pub(super) fn key_digest(public_key: &[u8]) -> Vec<u8> {
 
 /// Parses a DER certificate. Returns `None` if it is not a node certificate. Does not verify the signature:
 /// either TLS did, or the file is this node's own.
-pub fn parse_names(der: &[u8]) -> Option<CertClaims> {
+pub fn parse_claims(der: &[u8]) -> Option<CertClaims> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = certificate.subject();
     let serial = x509_parser::oid_registry::OID_X509_SERIALNUMBER;
@@ -96,6 +96,6 @@ mod tests {
 
     #[test]
     fn names_are_read_from_nothing_else() {
-        assert!(parse_names(b"no certificate").is_none());
+        assert!(parse_claims(b"no certificate").is_none());
     }
 }

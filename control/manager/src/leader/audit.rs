@@ -29,7 +29,7 @@ fn by_index(hashes: Vec<StateHash>) -> Hashes {
 
 /// The first index at which a majority of the voters share a hash that differs from this member's.
 fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, reported: &BTreeMap<u64, Hashes>) -> Option<u64> {
-    let own = reported.get(&raft_id)?;
+    let member_hashes = reported.get(&raft_id)?;
     let others = || reported.iter().filter(|(id, _)| voters.contains(id));
     let is_outvoted = |index: &u64, hash: &Vec<u8>| {
         let mut counts: BTreeMap<&Vec<u8>, usize> = BTreeMap::new();
@@ -40,7 +40,8 @@ fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, reported: &BTreeMap<u64, Has
             .into_iter()
             .any(|(theirs, count)| theirs != hash && count > voters.len() / 2)
     };
-    own.iter()
+    member_hashes
+        .iter()
         .find(|(index, hash)| is_outvoted(index, hash))
         .map(|(index, _)| *index)
 }
@@ -105,9 +106,9 @@ impl Audit {
 pub async fn watch(audit: Arc<Audit>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let own = audit.proposer.group().raft_id();
+        let raft_id = audit.proposer.group().raft_id();
         let hashes = audit.proposer.group().hashes();
-        if let Some(index) = audit.compare(own, hashes) {
+        if let Some(index) = audit.compare(raft_id, hashes) {
             tracing::error!(
                 index,
                 "the state of this manager, which leads, differs from that of the others"

@@ -18,14 +18,15 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let clocks = dispatcher.clock_offsets();
-        let mut all: Vec<Nanos> = clocks.values().copied().collect();
-        all.sort_unstable();
+        let mut offsets: Vec<Nanos> = clocks.values().copied().collect();
+        offsets.sort_unstable();
         let state = log.state().borrow().clone();
-        for (node_id, own) in &clocks {
+        for (node_id, offset) in &clocks {
             let Some(node) = state.nodes.get(node_id) else {
                 continue;
             };
-            let Some(skew_s) = skew_update(node.clock_ahead_s, skew(&all, *own) / 1_000_000_000) else {
+            let Some(skew_s) = skew_update(node.clock_ahead_s, skew(&offsets, *offset) / 1_000_000_000)
+            else {
                 continue;
             };
             if skew_s != 0 {

@@ -163,8 +163,8 @@ impl Dispatcher {
             .last_heartbeats
             .get(node_id)
             .is_some_and(|at| at.elapsed() < max_age);
-        let known = inner.sessions.get(node_id).and_then(|session| session.source);
-        match known.filter(|_| is_alive) {
+        let session_source = inner.sessions.get(node_id).and_then(|session| session.source);
+        match session_source.filter(|_| is_alive) {
             Some(at) if source.is_some_and(|source| source != at) => Err(DuplicateNodeError { at }),
             _ => Ok(()),
         }
@@ -232,8 +232,8 @@ impl Dispatcher {
             // detected up to a period later.
             if let AgentMessage::Heartbeat(beat) = &message {
                 inner.last_heartbeats.insert(node_id.to_string(), Instant::now());
-                let ahead = beat.now.saturating_sub(self.clock.now());
-                inner.clock_offsets.insert(node_id.to_string(), ahead);
+                let offset = beat.now.saturating_sub(self.clock.now());
+                inner.clock_offsets.insert(node_id.to_string(), offset);
             }
             ended
         };
@@ -298,23 +298,23 @@ impl Dispatcher {
 
     /// Forwards another manager's request to a node, if this manager leads.
     pub async fn forward_request(&self, node_id: &str, request: ManagerMessage) -> ForwardResponse {
-        let leads = self.leader_since().is_some();
-        let is_sent = leads && self.send_request(node_id, request).await;
+        let is_leader = self.leader_since().is_some();
+        let is_sent = is_leader && self.send_request(node_id, request).await;
         ForwardResponse {
-            is_leader: leads,
+            is_leader,
             delivered: is_sent,
         }
     }
 
     /// Sends a node a request, and waits while its queue is full. Returns false if the node has no session
     /// here, or the session ends.
-    async fn send_request(&self, node_id: &str, order: ManagerMessage) -> bool {
+    async fn send_request(&self, node_id: &str, request: ManagerMessage) -> bool {
         let queue = |session: &Session| (session.requests.clone(), session.ended.clone());
         let Some((requests, ended)) = self.inner.lock().sessions.get(node_id).map(queue) else {
             return false;
         };
         ended
-            .run_until_cancelled(requests.send(order))
+            .run_until_cancelled(requests.send(request))
             .await
             .is_some_and(|sent| sent.is_ok())
     }

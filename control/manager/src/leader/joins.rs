@@ -183,11 +183,11 @@ impl Joins {
 
     /// Fails if the node was demoted or has left while it was catching up.
     fn check_still_manager(&self, requester: &Node) -> Result<(), MemberError> {
-        let is_wanted = self.members.node(&requester.id).is_some_and(|node| {
+        let is_manager = self.members.node(&requester.id).is_some_and(|node| {
             let stays = node.spec.role() == Role::Manager && !node.has_left;
             stays && node.raft_id != 0 && node.raft_id == requester.raft_id
         });
-        if is_wanted {
+        if is_manager {
             Ok(())
         } else {
             Err(MemberError::NotManager(requester.id.clone()))
@@ -217,8 +217,8 @@ impl Joins {
     }
 
     async fn report_address(&self, node: &Node, address: &str) -> Result<(), MemberError> {
-        let known = self.members.node(&node.id);
-        if known.is_none_or(|known| known.manager_address == address) {
+        let current = self.members.node(&node.id);
+        if current.is_none_or(|current| current.manager_address == address) {
             return Ok(());
         }
         let report = ReportNode {
@@ -252,8 +252,8 @@ impl Joins {
         for node in state.nodes.values() {
             let is_listed = membership.get_node(&node.raft_id).is_some();
             let is_announced = !node.had_session && !node.manager_address.is_empty();
-            let joins = !voters.contains(&node.raft_id) && (is_listed || is_announced);
-            if joins && self.attempts.is_abandoned(node.raft_id, self.group.term()) {
+            let is_joining = !voters.contains(&node.raft_id) && (is_listed || is_announced);
+            if is_joining && self.attempts.is_abandoned(node.raft_id, self.group.term()) {
                 self.undo_join(node, false).await?;
             }
         }

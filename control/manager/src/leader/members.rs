@@ -124,8 +124,8 @@ impl Members {
         if self.voters().len() == 1 {
             return Err(MemberError::LastManager);
         }
-        let present = self.heartbeats.reachable_for_removal(raft_id).await;
-        if self.group.keeps_quorum(raft_id, &present) {
+        let reachable = self.heartbeats.reachable_for_removal(raft_id).await;
+        if self.group.keeps_quorum(raft_id, &reachable) {
             return Ok(());
         }
         self.check_leading()?;

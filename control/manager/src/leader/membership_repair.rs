@@ -23,14 +23,14 @@ pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>)
         let listed = group.membership().nodes().map(|(id, _)| *id).collect();
         let state = group.state().borrow().clone();
         if state.cluster.is_some() {
-            remove_unwanted(&members, &state, listed).await;
+            remove_stale_members(&members, &state, listed).await;
             log_failure(joins.undo_abandoned().await);
         }
     }
 }
 
 /// Removes the members that were demoted, have left or have no node. One failed removal does not block the others, because the quorum may depend on removing a dead manager.
-async fn remove_unwanted(members: &Members, state: &ClusterState, listed: Vec<u64>) {
+async fn remove_stale_members(members: &Members, state: &ClusterState, listed: Vec<u64>) {
     let managers = || state.nodes.values().filter(|node| node.raft_id != 0);
     for node in managers().filter(|node| node.spec.role() == Role::Worker) {
         log_failure(members.demote(node).await);
@@ -43,8 +43,8 @@ async fn remove_unwanted(members: &Members, state: &ClusterState, listed: Vec<u6
     }
 }
 
-fn log_failure(repaired: Result<(), MemberError>) {
-    match repaired {
+fn log_failure(result: Result<(), MemberError>) {
+    match result {
         Ok(()) | Err(MemberError::NotLeading) => {}
         Err(error) => tracing::warn!(error = %chain(&error), "cannot repair the Raft membership"),
     }

@@ -52,7 +52,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             let before = current.index;
-            let own = changes.len() as u64;
+            let proposed = changes.len() as u64;
             match commit(&*log, changes).await {
                 Ok(()) => skip_cache.record(current, &plan),
                 Err(error) => {
@@ -64,7 +64,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
             if period > throttle::MIN_PERIOD {
                 throttle.wait(period).await;
             }
-            let other_entries = state.borrow().index.saturating_sub(before + own);
+            let other_entries = state.borrow().index.saturating_sub(before + proposed);
             rounds = rounds.saturating_sub(other_entries * ROUNDS_PER_ENTRY);
             continue;
         }

@@ -23,22 +23,25 @@ pub async fn rotate(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     let mut state = log.state();
     let mut warn_at = Instant::now() + WARN_INTERVAL;
     loop {
-        let now = state.borrow_and_update().clone();
-        let change = now.cluster.as_ref().and_then(|c| c.probe_key_rotation.as_ref());
-        if change.is_none() && !now.cluster.as_ref().is_some_and(|c| c.is_probe_key_exposed) {
+        let current = state.borrow_and_update().clone();
+        let change = current
+            .cluster
+            .as_ref()
+            .and_then(|c| c.probe_key_rotation.as_ref());
+        if change.is_none() && !current.cluster.as_ref().is_some_and(|c| c.is_probe_key_exposed) {
             if state.changed().await.is_err() {
                 return;
             }
             continue;
         }
         let applied_indexes = dispatcher.applied_indexes();
-        if let Some(done) = next_step(&now, &applied_indexes) {
+        if let Some(done) = next_step(&current, &applied_indexes) {
             propose_step(&*log, done).await;
             warn_at = Instant::now() + WARN_INTERVAL;
         } else if Instant::now() >= warn_at {
             warn_at = Instant::now() + WARN_INTERVAL;
             let nodes: Vec<&str> =
-                lagging_nodes(&now, &applied_indexes, change.map_or(0, |c| c.since)).collect();
+                lagging_nodes(&current, &applied_indexes, change.map_or(0, |c| c.since)).collect();
             tracing::warn!(
                 ?nodes,
                 "the old probe key is still valid: these nodes are not down and have not taken the new one"

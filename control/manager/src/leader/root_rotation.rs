@@ -30,8 +30,8 @@ fn completed_rotation(state: &ClusterState) -> Option<&RootRotation> {
 pub async fn finish(log: Arc<impl Log>) {
     let mut state = log.state();
     loop {
-        let now = state.borrow_and_update().clone();
-        if let Some(rotation) = completed_rotation(&now) {
+        let current = state.borrow_and_update().clone();
+        if let Some(rotation) = completed_rotation(&current) {
             let change = FinishRootRotation {
                 ca_cert: rotation.ca_cert.clone(),
                 worker_token: token::generate(&rotation.ca_cert, rand::random()),

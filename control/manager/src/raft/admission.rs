@@ -85,9 +85,9 @@ pub async fn admit_snapshot(
     wait_for_applied(group, vote).await?;
     let body = BodyLineage::decode(body)
         .map_err(|error| Status::invalid_argument(format!("the snapshot does not decode: {error}")))?;
-    let theirs = Lineage::new(body.firsts.into_iter().map(LogId::from).collect(), last);
-    let own = group.history().lineage.borrow().clone();
-    match own.first_difference(&theirs) {
+    let remote = Lineage::new(body.firsts.into_iter().map(LogId::from).collect(), last);
+    let local = group.history().lineage.borrow().clone();
+    match local.first_difference(&remote) {
         Some(index) if !is_outdated(group, vote).await? => Err(halt_on_divergence(group, index).await),
         _ => Ok(()),
     }
@@ -95,8 +95,8 @@ pub async fn admit_snapshot(
 
 /// Whether this member follows or has voted for a later leader. openraft then rejects the request.
 async fn is_outdated(group: &Group, vote: Vote) -> Result<bool, Status> {
-    let own = group.raft().with_raft_state(|state| *state.vote_ref());
-    Ok(own.await.map_err(stopped_status)? > vote)
+    let local_vote = group.raft().with_raft_state(|state| *state.vote_ref());
+    Ok(local_vote.await.map_err(stopped_status)? > vote)
 }
 
 /// On a leader's first request, waits until all earlier commits are applied. Only then does the lineage cover

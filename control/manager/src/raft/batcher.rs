@@ -139,8 +139,8 @@ impl<C: Core> Batcher<C> {
     }
 
     async fn commit(self: Arc<Self>, batch: Vec<Waiter>) {
-        let parts = batch.into_iter().map(|waiter| (waiter.command, waiter.reply));
-        let (commands, senders): (Vec<_>, Vec<_>) = parts.unzip();
+        let pairs = batch.into_iter().map(|waiter| (waiter.command, waiter.reply));
+        let (commands, senders): (Vec<_>, Vec<_>) = pairs.unzip();
         let outcomes: Vec<Outcome> = match self.core.commit(pack(commands)).await {
             Ok(results) => results.0.into_iter().map(Ok).collect(),
             Err(reason) => vec![Err(reason); senders.len()],

@@ -50,24 +50,24 @@ pub fn bytes_to_copy(group: &Group) -> u64 {
 /// The percentage of the data that each learner has, by Raft id. Only the leader knows this.
 pub fn learner_progress(group: &Group) -> BTreeMap<u64, u32> {
     let copied = |raft_id: u64| {
-        let all = bytes_to_copy(group).max(1);
-        let has = match match_index(group, raft_id) {
-            Some(index) => all.saturating_sub(group.history().log.bytes_from(index + 1)),
+        let total = bytes_to_copy(group).max(1);
+        let copied_bytes = match match_index(group, raft_id) {
+            Some(index) => total.saturating_sub(group.history().log.bytes_from(index + 1)),
             None => group.peers().snapshot_sent(raft_id),
         };
-        (raft_id, (has * 100 / all).min(99) as u32)
+        (raft_id, (copied_bytes * 100 / total).min(99) as u32)
     };
     group.membership().learner_ids().map(copied).collect()
 }
 
 /// Whether this member's log lists the member itself, as a learner or a voter. A leader never promotes a learner before this is true.
 pub async fn is_listed(group: &Group) -> bool {
-    let own = group.raft_id();
+    let local_id = group.raft_id();
     let listed = group.raft().with_raft_state(move |state| {
         let members = state.membership_state.effective().membership();
-        members.get_node(&own).is_some()
+        members.get_node(&local_id).is_some()
     });
     // Fall back to the metrics. They lag behind the log, but remain readable after the core has stopped.
-    let by_metrics = |_| group.membership().get_node(&own).is_some();
+    let by_metrics = |_| group.membership().get_node(&local_id).is_some();
     listed.await.unwrap_or_else(by_metrics)
 }

@@ -19,9 +19,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn run_clock_sync(group: Arc<Group>) {
     loop {
         let membership = group.membership();
-        let (own, others): (Vec<_>, Vec<_>) = membership.nodes().partition(|(id, _)| **id == group.raft_id());
+        let (local, others): (Vec<_>, Vec<_>) =
+            membership.nodes().partition(|(id, _)| **id == group.raft_id());
         // A manager that is about to join knows no members, and does not count as alone.
-        let is_alone = others.is_empty() && !own.is_empty();
+        let is_alone = others.is_empty() && !local.is_empty();
         let query = |member| group.peers().health(member, None, RESPONSE_TIMEOUT);
         let replies = join_all(others.iter().map(|(_, member)| query(member))).await;
         let clocks: Vec<Timestamp> = replies.iter().flatten().map(|reply| reply.now).collect();

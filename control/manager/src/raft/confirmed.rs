@@ -19,7 +19,7 @@ impl ConfirmedEntries {
         let Some(entry) = entry else { return };
         let mut last = self.last.lock();
         match last.get_mut(&raft_id) {
-            Some(known) if known.0 == term => known.1 = known.1.max(entry),
+            Some(current) if current.0 == term => current.1 = current.1.max(entry),
             _ => {
                 last.insert(raft_id, (term, entry));
             }

@@ -39,7 +39,7 @@ pub struct PreVoteResult {
 
 /// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer than this member's. This member counts toward that majority.
 pub fn may_campaign(
-    own: u64,
+    local_id: u64,
     own_last: Option<LogId>,
     voters: &[BTreeSet<u64>],
     results: &[PreVoteResult],
@@ -48,7 +48,7 @@ pub fn may_campaign(
         .iter()
         .filter(|result| !result.has_leader && result.last_log_id <= own_last)
         .map(|result| result.raft_id)
-        .chain([own])
+        .chain([local_id])
         .collect();
     is_quorum(voters, &willing)
 }
@@ -113,8 +113,8 @@ pub async fn run_elections(group: Arc<Group>) {
         }
         let membership = metrics.membership_config.membership().clone();
         let voters = membership.get_joint_config();
-        let votes = voters.iter().any(|set| set.contains(&group.raft_id()));
-        if group.is_leader() || !votes {
+        let is_voter = voters.iter().any(|set| set.contains(&group.raft_id()));
+        if group.is_leader() || !is_voter {
             timer.reset();
             continue;
         }
@@ -127,8 +127,8 @@ pub async fn run_elections(group: Arc<Group>) {
             timer.lost = 0;
         }
         let alone = voters.iter().all(|set| set.len() == 1);
-        let at_once = alone && timer.lost == 0;
-        if !at_once && !timer.is_due(group.lease().timer()) {
+        let skip_timeout = alone && timer.lost == 0;
+        if !skip_timeout && !timer.is_due(group.lease().timer()) {
             continue;
         }
         if metrics.state.is_leader() && !alone {
@@ -140,7 +140,7 @@ pub async fn run_elections(group: Arc<Group>) {
             timer.record_rejection();
             continue;
         }
-        if !at_once && !timer.is_due(group.lease().timer()) {
+        if !skip_timeout && !timer.is_due(group.lease().timer()) {
             // Another member sent a pre-vote in the meantime, and goes first.
             continue;
         }

@@ -231,11 +231,8 @@ impl Group {
             return false;
         }
         let acknowledged = self.peers().acked_members(metrics.current_term, period);
-        let present: BTreeSet<u64> = acknowledged.into_iter().chain([self.raft_id()]).collect();
-        is_quorum(
-            metrics.membership_config.membership().get_joint_config(),
-            &present,
-        )
+        let acked: BTreeSet<u64> = acknowledged.into_iter().chain([self.raft_id()]).collect();
+        is_quorum(metrics.membership_config.membership().get_joint_config(), &acked)
     }
 
     /// Whether this member is the leader, or had contact with a leader within the lease.
@@ -284,7 +281,7 @@ impl Group {
     }
 
     /// Waits until the Raft core has read its log, and returns the members. Returns `None` if the core has stopped.
-    pub async fn known_membership(&self) -> Option<Membership> {
+    pub async fn wait_for_membership(&self) -> Option<Membership> {
         let mut metrics = self.raft.metrics();
         loop {
             let membership = metrics.borrow_and_update().membership_config.membership().clone();
@@ -331,13 +328,13 @@ impl Group {
     pub async fn watch_leader(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         loop {
-            let now = self.current_leader();
-            if now.is_some() {
+            let current = self.current_leader();
+            if current.is_some() {
                 *self.leader_seen_at.lock() = Instant::now();
             }
             self.leader.send_if_modified(|leader| {
-                let changed = *leader != now;
-                *leader = now;
+                let changed = *leader != current;
+                *leader = current;
                 changed
             });
             if let Ok(Err(_)) = tokio::time::timeout(EMPTY_APPEND_INTERVAL, metrics.changed()).await {

@@ -33,13 +33,13 @@ impl Halt {
     }
 
     fn set(&self, reason: String, is_transient: bool) {
-        self.0.reason.send_if_modified(|known| {
-            if known.is_some() {
+        self.0.reason.send_if_modified(|current| {
+            if current.is_some() {
                 return false;
             }
             tracing::error!(%reason, "this manager stops");
             self.0.is_transient.store(is_transient, Ordering::Release);
-            *known = Some(reason);
+            *current = Some(reason);
             true
         });
     }

@@ -59,8 +59,8 @@ pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, S
     } else {
         LEASE
     };
-    let leads = !request.is_handed_over && group.is_leader();
-    if !group.history().may_lead(last) || leads || !group.lease().try_release(vote.term, lease) {
+    let is_leader = !request.is_handed_over && group.is_leader();
+    if !group.history().may_lead(last) || is_leader || !group.lease().try_release(vote.term, lease) {
         return Ok(VoteResponse {
             vote: Some(group.raft().metrics().borrow().vote.into()),
             granted: false,
@@ -116,16 +116,16 @@ pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVote
     let lease = group.lease();
     // A candidate must not begin an election in which this member would refuse its vote.
     let refuses = request.candidate.is_some() && lease.is_bound(LEASE);
-    let hears_leader = group.has_leader_contact() || refuses;
+    let has_leader = group.has_leader_contact() || refuses;
     let last = group.last_log_id();
     if let Some(candidate) = request.candidate
-        && !hears_leader
+        && !has_leader
     {
         let other = (candidate.last_log_id.map(Into::into), raft_id);
         lease.defer_to_candidate(other, (last, group.raft_id()));
     }
     PreVoteResponse {
-        has_leader: hears_leader,
+        has_leader,
         last_log_id: last.map(Into::into),
         leader_lacks_quorum: !group.is_leader() && lease.leader_within(LEASE).is_none(),
         committed: group.history().lineage.borrow().last().map(Into::into),

@@ -60,11 +60,11 @@ impl Health {
     /// The percentage of the data that a joining manager has. `None` if the manager is not a learner.
     pub fn join_progress(&self, raft_id: u64) -> Option<u32> {
         self.group.membership().learner_ids().find(|id| *id == raft_id)?;
-        let known = if self.group.is_leader() {
+        let percent = if self.group.is_leader() {
             learner_progress(&self.group).get(&raft_id).copied()
         } else {
             self.last_report.lock().copied.get(&raft_id).copied()
         };
-        Some(known.unwrap_or(0))
+        Some(percent.unwrap_or(0))
     }
 }

@@ -174,9 +174,9 @@ impl Heartbeats {
     fn term_and_followers(&self) -> Option<(u64, Vec<(u64, Member)>)> {
         let metrics = self.group.raft().metrics();
         let metrics = metrics.borrow();
-        let works =
+        let is_healthy =
             metrics.running_state.is_ok() && self.core_responded_at.lock().elapsed() < CORE_STALL_TIMEOUT;
-        if !works || !metrics.state.is_leader() {
+        if !is_healthy || !metrics.state.is_leader() {
             return None;
         }
         let members = metrics.membership_config.membership().nodes();

@@ -46,16 +46,16 @@ impl Rounds {
 
     /// Records that a member acknowledged `round`. Acknowledgements may arrive out of order.
     pub fn record_ack(&self, raft_id: u64, round: Round) {
-        self.acks.send_modify(|answered| {
-            let last = answered.entry(raft_id).or_insert(round);
+        self.acks.send_modify(|acks| {
+            let last = acks.entry(raft_id).or_insert(round);
             *last = round.max(*last);
         });
     }
 
     /// Returns the members that acknowledged this round, or a later round of the same term.
     pub fn acked_members(&self, round: Round) -> BTreeSet<u64> {
-        let answered = self.acks.borrow();
-        let fresh = answered
+        let acks = self.acks.borrow();
+        let fresh = acks
             .iter()
             .filter(|(_, last)| last.term == round.term && last.number >= round.number);
         fresh.map(|(id, _)| *id).collect()

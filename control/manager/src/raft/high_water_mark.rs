@@ -120,7 +120,7 @@ impl HighWaterMark {
         let path = file_path(directory);
         let written = match disk::read(&path) {
             Ok(_) if discard => None,
-            Ok(bytes) => parse(&path, &bytes).filter(|reached| reached.raft_id == raft_id),
+            Ok(bytes) => parse(&path, &bytes).filter(|record| record.raft_id == raft_id),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => {
                 tracing::warn!(
@@ -130,17 +130,17 @@ impl HighWaterMark {
                 None
             }
         };
-        let mut known = CommitPoint::default();
+        let mut committed = CommitPoint::default();
         // A manager without entries writes zeros. They must not look like an entry that the manager has lost.
-        known.observe(
+        committed.observe(
             written
-                .map(|reached| log_id(&reached))
+                .map(|record| log_id(&record))
                 .filter(|id| *id != LogId::default()),
         );
         HighWaterMark {
             path,
             raft_id,
-            committed: Mutex::new(known),
+            committed: Mutex::new(committed),
             written: Mutex::new(written),
             peers_queried: watch::Sender::new(false),
             rollback: watch::Sender::new(None),
@@ -151,17 +151,17 @@ impl HighWaterMark {
     pub fn vote(&self) -> Option<Vote> {
         self.written
             .lock()
-            .map(|reached| Vote::new(reached.vote_term, reached.vote_leader))
+            .map(|record| Vote::new(record.vote_term, record.vote_leader))
     }
 
     /// Returns the newest committed entry if the file shows that this manager once had entries beyond `last`.
     /// A manager that merely lags behind has lost nothing.
     pub fn lost_entry(&self, last: Option<LogId>) -> Option<LogId> {
-        let reached = (*self.written.lock())?;
-        let had_more = reached.own_index > last.map_or(0, |last| last.index);
+        let record = (*self.written.lock())?;
+        let had_more = record.own_index > last.map_or(0, |last| last.index);
         self.committed()
             .entry
-            .filter(|known| had_more && Some(*known) > last)
+            .filter(|entry| had_more && Some(*entry) > last)
     }
 
     pub fn committed(&self) -> CommitPoint {
@@ -197,15 +197,15 @@ impl HighWaterMark {
 
     /// Records that this manager had acknowledged an entry beyond the current end of its log. Returns true if
     /// no rollback was recorded before.
-    pub fn record_rollback(&self, had: LogId, has: Option<LogId>) -> bool {
-        self.observe(Some(had));
-        let setback = Rollback {
-            acked_index: had.index,
-            stored_index: has.map_or(0, |last| last.index),
+    pub fn record_rollback(&self, acked: LogId, stored: Option<LogId>) -> bool {
+        self.observe(Some(acked));
+        let rollback = Rollback {
+            acked_index: acked.index,
+            stored_index: stored.map_or(0, |last| last.index),
         };
-        self.rollback.send_if_modified(|noted| {
-            let is_new = noted.is_none();
-            noted.get_or_insert(setback);
+        self.rollback.send_if_modified(|current| {
+            let is_new = current.is_none();
+            current.get_or_insert(rollback);
             is_new
         })
     }
@@ -217,38 +217,35 @@ impl HighWaterMark {
     /// Fails if the file cannot be written. The old file is then kept.
     pub fn store(&self, entry: Option<LogId>, vote: &Vote) -> Result<(), HighWaterMarkError> {
         self.observe(entry);
-        let known = self.committed().entry.unwrap_or_default();
+        let committed = self.committed().entry.unwrap_or_default();
         let mut written = self.written.lock();
-        let own_before = written.map_or(0, |reached| reached.own_index);
-        let reached = MarkRecord {
+        let own_before = written.map_or(0, |record| record.own_index);
+        let record = MarkRecord {
             raft_id: self.raft_id,
-            term: known.leader_id.term,
-            leader: known.leader_id.node_id,
-            index: known.index,
+            term: committed.leader_id.term,
+            leader: committed.leader_id.node_id,
+            index: committed.index,
             own_index: own_before.max(entry.map_or(0, |entry| entry.index)),
             vote_term: vote.leader_id.term,
             vote_leader: vote.leader_id.node_id,
         };
-        if *written == Some(reached) {
+        if *written == Some(record) {
             return Ok(());
         }
-        let bytes = serde_json::to_vec(&reached).map_err(HighWaterMarkError::Encode)?;
+        let bytes = serde_json::to_vec(&record).map_err(HighWaterMarkError::Encode)?;
         write_private(&self.path, &bytes).map_err(HighWaterMarkError::Write)?;
-        *written = Some(reached);
+        *written = Some(record);
         Ok(())
     }
 }
 
-fn log_id(reached: &MarkRecord) -> LogId {
-    LogId::new(
-        CommittedLeaderId::new(reached.term, reached.leader),
-        reached.index,
-    )
+fn log_id(record: &MarkRecord) -> LogId {
+    LogId::new(CommittedLeaderId::new(record.term, record.leader), record.index)
 }
 
 fn parse(path: &Path, bytes: &[u8]) -> Option<MarkRecord> {
     match serde_json::from_slice(bytes) {
-        Ok(reached) => Some(reached),
+        Ok(record) => Some(record),
         Err(error) => {
             tracing::warn!(
                 path = %path.display(), error = %chain(&error),

@@ -32,7 +32,7 @@ pub struct RaftStatus {
     pub raft_id: u64,
     pub term: u64,
     /// Whether the manager is the leader and has committed an entry in its term.
-    pub leads: bool,
+    pub is_leader: bool,
     /// Whether the manager has begun a leadership transfer that is still in progress.
     pub is_transferring: bool,
     /// The index of the last entry in the manager's log.
@@ -59,7 +59,7 @@ impl Inspector {
         Some(RaftStatus {
             raft_id: group.raft_id(),
             term: metrics.current_term,
-            leads: metrics.state.is_leader() && applied_term == Some(metrics.current_term),
+            is_leader: metrics.state.is_leader() && applied_term == Some(metrics.current_term),
             is_transferring: proposer.is_transferring(),
             last_index: group.history().last().map_or(0, |id| id.index),
             membership_log_id: members

@@ -107,12 +107,12 @@ impl LeaderLease {
     /// Handles another member's pre-vote. Simultaneous candidates split the vote, so this member lets the
     /// other go first. If both are in a pre-vote, the longer log goes first, then the greater Raft id. Defers
     /// only once until the next leader contact, so that a member that cannot win does not block the others.
-    pub fn defer_to_candidate(&self, other: (Option<LogId>, u64), own: (Option<LogId>, u64)) {
+    pub fn defer_to_candidate(&self, other: (Option<LogId>, u64), local: (Option<LogId>, u64)) {
         let mut state = self.state.lock();
         let goes_first = if state.is_pre_voting {
-            other > own
+            other > local
         } else {
-            other.0 >= own.0
+            other.0 >= local.0
         };
         if goes_first && !state.has_deferred {
             state.has_deferred = true;
@@ -120,8 +120,8 @@ impl LeaderLease {
         }
     }
 
-    pub(super) fn set_pre_voting(&self, asks: bool) {
-        self.state.lock().is_pre_voting = asks;
+    pub(super) fn set_pre_voting(&self, is_pre_voting: bool) {
+        self.state.lock().is_pre_voting = is_pre_voting;
     }
 
     /// Resets the election timer after a vote, to give the candidate time to win.

@@ -53,8 +53,8 @@ pub struct LeaderTransfer {
 impl LeaderTransfer {
     /// Transfers leadership. Returns true once another member is the leader. Returns false if this member is not the leader, or nobody took over.
     pub async fn run(&self, group: &Group) -> bool {
-        let others = group.membership().voter_ids().any(|id| id != group.raft_id());
-        if !others || !group.is_leader() {
+        let has_peers = group.membership().voter_ids().any(|id| id != group.raft_id());
+        if !has_peers || !group.is_leader() {
             return false;
         }
         let Ok(_no_writes) = timeout(STEP_TIMEOUT, self.writing.write()).await else {
@@ -63,7 +63,7 @@ impl LeaderTransfer {
         let Some((raft_id, successor)) = find_successor(group).await else {
             return false;
         };
-        let _quiet = HeartbeatPause::begin(group, &self.has_yielded);
+        let _pause = HeartbeatPause::begin(group, &self.has_yielded);
         tokio::time::sleep(CORE_LEASE).await;
         self.yielded_term.store(group.term(), Ordering::Release);
         self.has_yielded.store(true, Ordering::Release);
@@ -132,7 +132,11 @@ async fn request_take_over(group: &Group, raft_id: u64, member: &Member) -> bool
         return false;
     }
     let mut leader = group.leader();
-    let taken = leader.wait_for(|now| now.as_ref().is_some_and(|now| now.raft_id != group.raft_id()));
+    let taken = leader.wait_for(|current| {
+        current
+            .as_ref()
+            .is_some_and(|current| current.raft_id != group.raft_id())
+    });
     matches!(timeout(STEP_TIMEOUT, taken).await, Ok(Ok(_)))
 }
 

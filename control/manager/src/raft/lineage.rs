@@ -62,17 +62,17 @@ impl Lineage {
 
     /// Whether a different entry was applied at this index.
     pub fn contradicts(&self, id: LogId) -> bool {
-        self.at(id.index).is_some_and(|own| own != id)
+        self.at(id.index).is_some_and(|local| local != id)
     }
 
     /// The first index that both lineages know, and at which they differ.
     pub fn first_difference(&self, other: &Lineage) -> Option<u64> {
         // Lineages can start to differ only at a leader's first entry.
-        let borders = self.firsts.iter().chain(other.firsts.iter());
-        borders
+        let boundaries = self.firsts.iter().chain(other.firsts.iter());
+        boundaries
             .map(|first| first.index)
             .filter(|index| match (self.at(*index), other.at(*index)) {
-                (Some(own), Some(theirs)) => own != theirs,
+                (Some(local), Some(theirs)) => local != theirs,
                 _ => false,
             })
             .min()

@@ -95,7 +95,7 @@ impl LogStore {
     /// Makes every later purge wait until the snapshot on disk covers the purged entries.
     ///
     /// openraft 0.9 purges the log while it is still installing a snapshot from the leader. If a crash or a full disk then prevented storing the snapshot, this manager would have neither the entries nor the snapshot.
-    pub fn purge_behind(&mut self, snapshot_end: watch::Receiver<Option<LogId>>) {
+    pub fn defer_purge_until_snapshot(&mut self, snapshot_end: watch::Receiver<Option<LogId>>) {
         self.snapshot_end = Some(snapshot_end);
     }
 
@@ -306,8 +306,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         if let Some(snapshot_end) = &mut self.snapshot_end {
-            let holds = |end: &Option<LogId>| end.is_some_and(|end| end.index >= log_id.index);
-            if snapshot_end.wait_for(holds).await.is_err() {
+            let covers = |end: &Option<LogId>| end.is_some_and(|end| end.index >= log_id.index);
+            if snapshot_end.wait_for(covers).await.is_err() {
                 return Err(write_error(LogError::NoSnapshot { index: log_id.index }));
             }
         }

@@ -162,7 +162,7 @@ impl Peers {
         Ok(LogsClient::new(self.calls.get_or_connect(member)?))
     }
 
-    pub fn visits(&self, member: &Member) -> Result<ReverseTunnelClient<Channel>, Status> {
+    pub fn reverse_tunnel(&self, member: &Member) -> Result<ReverseTunnelClient<Channel>, Status> {
         Ok(ReverseTunnelClient::new(self.calls.get_or_connect(member)?))
     }
 
@@ -206,7 +206,7 @@ impl Peers {
         self.heartbeat_acks
             .lock()
             .iter()
-            .filter(|(_, (of, sent))| *of == term && now.duration_since(*sent) <= within)
+            .filter(|(_, (ack_term, sent))| *ack_term == term && now.duration_since(*sent) <= within)
             .map(|(id, _)| *id)
             .collect()
     }
@@ -223,8 +223,8 @@ impl Peers {
     /// Returns when a member last responded or accepted a snapshot chunk. Chunks count because heartbeats may
     /// be lost while a snapshot saturates the link.
     pub fn last_activity(&self, raft_id: u64) -> Option<Instant> {
-        let answered = self.last_response.lock().get(&raft_id).copied();
-        answered.max(self.snapshot_progress.lock().get(&raft_id).map(|(_, at)| *at))
+        let responded_at = self.last_response.lock().get(&raft_id).copied();
+        responded_at.max(self.snapshot_progress.lock().get(&raft_id).map(|(_, at)| *at))
     }
 
     /// Returns how many bytes of the latest snapshot have been sent to a member.
@@ -250,8 +250,8 @@ impl Peers {
 
     /// Records a heartbeat acknowledgement. Keeps the newest one, because responses may arrive out of order.
     pub(super) fn record_heartbeat_ack(&self, raft_id: u64, term: u64, sent: Instant) {
-        let mut hearing = self.heartbeat_acks.lock();
-        let last = hearing.entry(raft_id).or_insert((term, sent));
+        let mut acks = self.heartbeat_acks.lock();
+        let last = acks.entry(raft_id).or_insert((term, sent));
         *last = (*last).max((term, sent));
     }
 }

@@ -29,31 +29,31 @@ pub async fn run(group: Arc<Group>) {
     loop {
         sleep(POLL_INTERVAL).await;
         let membership = group.membership();
-        let all: Vec<Member> = membership.nodes().map(|(_, member)| member.clone()).collect();
-        let is_listed = |id: &str, at: &str| all.iter().any(|m| m.node_id == id && m.address == at);
+        let members: Vec<Member> = membership.nodes().map(|(_, member)| member.clone()).collect();
+        let is_listed = |id: &str, at: &str| members.iter().any(|m| m.node_id == id && m.address == at);
         group.peers().dialer().overrides().retain(is_listed);
         let has_stopped = group.halted().borrow().is_some();
         if !has_stopped && group.leaderless_for() >= LEADERLESS_THRESHOLD {
-            discover(&group, &all).await;
+            discover(&group, &members).await;
         }
     }
 }
 
 /// Contacts each member at its known address, and then tries all other addresses for those that did not
 /// respond.
-async fn discover(group: &Group, all: &[Member]) {
+async fn discover(group: &Group, members: &[Member]) {
     let overrides = group.peers().dialer().overrides();
-    let others: Vec<&Member> = all.iter().filter(|m| m.node_id != group.node_id()).collect();
+    let others: Vec<&Member> = members.iter().filter(|m| m.node_id != group.node_id()).collect();
     let mut requests = Vec::new();
     for member in &others {
         requests.push(exchange_addresses(group, member, &member.address));
     }
     let responses = join_all(requests).await;
     // Hosts may have swapped their addresses.
-    let mut candidates: BTreeSet<String> = all.iter().map(|member| member.address.clone()).collect();
+    let mut candidates: BTreeSet<String> = members.iter().map(|member| member.address.clone()).collect();
     candidates.extend(overrides.hints());
     candidates.retain(|address| {
-        address != overrides.own() && !responses.iter().flatten().any(|taken| taken == address)
+        address != overrides.local_address() && !responses.iter().flatten().any(|taken| taken == address)
     });
     let mut requests = Vec::new();
     for (member, response) in others.iter().zip(&responses) {
@@ -92,7 +92,7 @@ pub fn handle_announcement(group: &Group, caller: &Subject, announced: &PeerAddr
 fn local_announcement(group: &Group) -> PeerAddresses {
     let overrides = group.peers().dialer().overrides();
     PeerAddresses {
-        address: overrides.own().to_string(),
+        address: overrides.local_address().to_string(),
         others: overrides.addresses(),
     }
 }

@@ -130,7 +130,7 @@ impl Proposer {
         let command = Command {
             now: self.group.clock().now(),
             change: Some(change),
-            request_id: Some(pending.ticket),
+            request_id: Some(pending.request_id),
         };
         let bytes = command.encode_to_vec();
         let deadline = Instant::now() + REQUEST_TIMEOUT;
@@ -199,7 +199,7 @@ impl Proposer {
             }
             let leader = self.wait_leader(deadline).await?;
             match self.reachable_from(&leader, leaving).await {
-                Some(present) if self.group.keeps_quorum(leaving, &present) => return Ok(()),
+                Some(reachable) if self.group.keeps_quorum(leaving, &reachable) => return Ok(()),
                 Some(_) => return refused(LOSS_OF_QUORUM),
                 None => sleep(RETRY_DELAY).await,
             }
@@ -210,8 +210,8 @@ impl Proposer {
     /// Runs [`Heartbeats::reachable_for_removal`] on the leader. Returns `None` if the leader did not respond or is no longer the leader.
     async fn reachable_from(&self, leader: &Leader, leaving: u64) -> Option<BTreeSet<u64>> {
         if leader.raft_id == self.group.raft_id() {
-            let present = self.heartbeats.reachable_for_removal(leaving).await;
-            return self.group.is_leader().then_some(present);
+            let reachable = self.heartbeats.reachable_for_removal(leaving).await;
+            return self.group.is_leader().then_some(reachable);
         }
         let peers = self.group.peers();
         let leader = leader.member();
@@ -241,16 +241,16 @@ impl Proposer {
     /// Explains why the reachable managers elect no leader even if they form a quorum: none of them has every
     /// entry that is known to be committed.
     fn missing_changes(&self) -> Option<String> {
-        let past = &self.group.history().high_water_mark;
-        let known = past.committed();
+        let high_water_mark = &self.group.history().high_water_mark;
+        let committed = high_water_mark.committed();
         let last = self.group.history().last();
-        let is_behind = past.peers_queried() && !known.is_covered_by(last);
+        let is_behind = high_water_mark.peers_queried() && !committed.is_covered_by(last);
         (is_behind && self.group.leaderless_for() > LOST_QUORUM_TIMEOUT).then(|| {
             format!(
                 "This manager hears no leader. The swarm's newest change is number {}, and this manager has changes up to number {}. If the other \
                  managers have no leader either, start the one that has the missing changes. If it will not return, run \
                  `docker swarm init --force-new-cluster` here: the missing changes are then lost.",
-                known.index(),
+                committed.index(),
                 last.map_or(0, |last| last.index)
             )
         })
@@ -290,9 +290,9 @@ impl Proposer {
         let term = {
             let metrics = self.group.raft().metrics();
             let metrics = metrics.borrow();
-            let leads = metrics.running_state.is_ok() && metrics.state.is_leader();
+            let is_leader = metrics.running_state.is_ok() && metrics.state.is_leader();
             let applied = metrics.last_applied?.leader_id.term;
-            (leads && applied == metrics.current_term).then_some(applied)?
+            (is_leader && applied == metrics.current_term).then_some(applied)?
         };
         let has_yielded = self.transfer.has_yielded_in(term);
         (!has_yielded && self.group.lease().accepts_term(term)).then_some(term)
@@ -326,8 +326,12 @@ impl Proposer {
         command: Vec<u8>,
         deadline: Instant,
     ) -> Result<WriteOutcome, ControlError> {
-        let mut known = self.group.leader();
-        let lost = known.wait_for(|now| now.as_ref().is_none_or(|now| now.raft_id != leader.raft_id));
+        let mut leader_rx = self.group.leader();
+        let lost = leader_rx.wait_for(|current| {
+            current
+                .as_ref()
+                .is_none_or(|current| current.raft_id != leader.raft_id)
+        });
         tokio::select! {
             outcome = self.send_write(leader, command, deadline) => outcome,
             _ = lost => Ok(WriteOutcome::Unknown),
@@ -348,9 +352,9 @@ impl Proposer {
         let Ok(mut client) = self.group.peers().control(&leader.member()) else {
             return Ok(WriteOutcome::NotWritten);
         };
-        let left = deadline.saturating_duration_since(Instant::now());
+        let remaining = deadline.saturating_duration_since(Instant::now());
         match client
-            .propose(request_with_timeout(ProposeRequest { command }, left))
+            .propose(request_with_timeout(ProposeRequest { command }, remaining))
             .await
         {
             Ok(reply) => Ok(reply
@@ -371,8 +375,8 @@ impl Proposer {
         let Ok(mut client) = self.group.peers().control(&leader.member()) else {
             return Ok(None);
         };
-        let left = deadline.saturating_duration_since(Instant::now());
-        let call = client.read_index(request_with_timeout((), left));
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let call = client.read_index(request_with_timeout((), remaining));
         match tokio::time::timeout_at(deadline, call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().index),
             // A read is safe to retry.
@@ -410,8 +414,8 @@ impl Proposer {
 
 /// Returns the error for an unknown outcome, with the time that the caller has waited.
 fn timeout_error(deadline: Instant) -> ControlError {
-    let left = deadline.saturating_duration_since(Instant::now());
-    ControlError::Timeout(REQUEST_TIMEOUT.saturating_sub(left).as_millis() as u64)
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    ControlError::Timeout(REQUEST_TIMEOUT.saturating_sub(remaining).as_millis() as u64)
 }
 
 /// Whether a call failed before anything was sent, because connecting failed.

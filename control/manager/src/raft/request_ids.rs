@@ -22,7 +22,7 @@ struct State {
 /// A command that awaits its response. Once this is dropped, the state machine may forget the response.
 pub struct PendingRequest<'a> {
     ids: &'a RequestIds,
-    pub ticket: RequestId,
+    pub request_id: RequestId,
 }
 
 impl Default for RequestIds {
@@ -40,18 +40,21 @@ impl RequestIds {
         state.last += 1;
         let number = state.last;
         state.waiting.insert(number);
-        let ticket = RequestId {
+        let request_id = RequestId {
             proposer: self.proposer,
             number,
             first_pending: state.waiting.first().copied().unwrap_or(number),
         };
-        PendingRequest { ids: self, ticket }
+        PendingRequest {
+            ids: self,
+            request_id,
+        }
     }
 }
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        self.ids.state.lock().waiting.remove(&self.ticket.number);
+        self.ids.state.lock().waiting.remove(&self.request_id.number);
     }
 }
 
@@ -64,12 +67,15 @@ mod tests {
         let tickets = RequestIds::default();
         let first = tickets.allocate();
         let second = tickets.allocate();
-        assert_eq!((first.ticket.number, first.ticket.first_pending), (1, 1));
-        assert_eq!((second.ticket.number, second.ticket.first_pending), (2, 1));
+        assert_eq!((first.request_id.number, first.request_id.first_pending), (1, 1));
+        assert_eq!(
+            (second.request_id.number, second.request_id.first_pending),
+            (2, 1)
+        );
         drop(second);
-        assert_eq!(tickets.allocate().ticket.first_pending, 1);
+        assert_eq!(tickets.allocate().request_id.first_pending, 1);
         drop(first);
-        let last = tickets.allocate().ticket;
+        let last = tickets.allocate().request_id;
         assert_eq!((last.number, last.first_pending), (4, 4));
     }
 }

@@ -40,22 +40,22 @@ async fn query_peers(group: Arc<Group>) {
         group.history().high_water_mark.set_peers_queried();
         return;
     }
-    let Some(membership) = group.known_membership().await else {
+    let Some(membership) = group.wait_for_membership().await else {
         return;
     };
-    let end = Instant::now() + PEER_WAIT_TIMEOUT;
-    let own = group.raft_id();
-    let mut silent: BTreeMap<u64, Member> = membership
+    let deadline = Instant::now() + PEER_WAIT_TIMEOUT;
+    let local_id = group.raft_id();
+    let mut pending: BTreeMap<u64, Member> = membership
         .voter_ids()
-        .filter(|id| *id != own)
+        .filter(|id| *id != local_id)
         .filter_map(|id| Some((id, membership.get_node(&id)?.clone())))
         .collect();
-    while !silent.is_empty() && Instant::now() < end {
-        let queries = silent.iter().map(|(id, member)| query_peer(&group, *id, member));
+    while !pending.is_empty() && Instant::now() < deadline {
+        let queries = pending.iter().map(|(id, member)| query_peer(&group, *id, member));
         for id in join_all(queries).await.into_iter().flatten() {
-            silent.remove(&id);
+            pending.remove(&id);
         }
-        if !silent.is_empty() {
+        if !pending.is_empty() {
             sleep(RETRY_DELAY).await;
         }
     }
@@ -98,15 +98,15 @@ async fn persist_periodically(group: Arc<Group>) {
 
 /// Halts a sole manager that has lost committed entries, because no other manager can supply them.
 async fn halt_if_entries_lost(group: &Group, membership: &Membership) {
-    let known = group.history().high_water_mark.committed();
+    let committed = group.history().high_water_mark.committed();
     let last = group.history().last();
     let is_alone = membership.voter_ids().eq([group.raft_id()]);
-    if is_alone && last.is_some() && !known.is_covered_by(last) {
+    if is_alone && last.is_some() && !committed.is_covered_by(last) {
         group.halt(format!(
             "The data of this manager ends with entry {} of the swarm's log, but it had been at entry {}: its disk was set back. \
              No other manager has the rest. To go on without it, run `docker swarm init --force-new-cluster` here.",
             last.map_or(0, |last| last.index),
-            known.index(),
+            committed.index(),
         )).await;
     }
 }
@@ -133,28 +133,28 @@ pub async fn persist_high_water_mark(group: &Arc<Group>) {
 
 /// Handles a node's report of the latest log index that it has seen. A leader that is behind this index
 /// halts, so that nothing is built on its outdated state.
-pub async fn check_node_index(proposer: &Proposer, node_id: &str, seen: &CommitProof) {
+pub async fn check_node_index(proposer: &Proposer, node_id: &str, proof: &CommitProof) {
     let group = proposer.group();
     let state = group.state().borrow().clone();
-    let is_proof = state
+    let is_valid_proof = state
         .cluster
         .as_ref()
-        .is_some_and(|cluster| commit_proof::is_valid(&cluster.commit_proof_key, seen));
-    if !is_proof {
+        .is_some_and(|cluster| commit_proof::is_valid(&cluster.commit_proof_key, proof));
+    if !is_valid_proof {
         return;
     }
-    group.history().high_water_mark.observe_index(seen.index);
+    group.history().high_water_mark.observe_index(proof.index);
     // Confirm leadership with a quorum first. A deposed leader also lags behind the nodes, but it will soon
     // learn of the new leader.
-    if seen.index > state.index
+    if proof.index > state.index
         && let Ok(Ok(Some(index))) = timeout(QUERY_TIMEOUT, proposer.read_index_local()).await
-        && index < seen.index
+        && index < proof.index
     {
         group.halt(format!(
             "Node {node_id} has worked by entry {} of the swarm's log, but the managers in reach have no more than {index}: the disk of \
              one of them was set back. If a manager that is away has the rest, have the others leave, run \
              `docker swarm init --force-new-cluster` there, and join them again. To go on without it, run it here.",
-            seen.index,
+            proof.index,
         )).await;
     }
 }

@@ -34,30 +34,30 @@ pub async fn run_snapshot_trigger(group: Arc<Group>) {
         if metrics.running_state.is_err() {
             return;
         }
-        let asked = group
+        let requested = group
             .state()
             .borrow()
             .cluster
             .as_ref()
             .map(|cluster| cluster.spec.raft.snapshot_interval)
             .filter(|interval| *interval != 0);
-        let interval = asked.unwrap_or(DEFAULT_SNAPSHOT_INTERVAL);
+        let interval = requested.unwrap_or(DEFAULT_SNAPSHOT_INTERVAL);
         let applied = metrics.last_applied.map_or(0, |id| id.index);
         let snapshot = metrics.snapshot.map_or(0, |id| id.index);
         let log = &group.history().log;
         let limit = byte_limit(group.history().snapshot_bytes());
-        let since = log
+        let bytes_since_snapshot = log
             .bytes_from(snapshot + 1)
             .saturating_sub(log.bytes_from(applied + 1));
         let trigger = group.raft().trigger();
-        let mut asked = Ok(());
-        if is_due(applied, snapshot, interval) || since >= limit {
-            asked = trigger.snapshot().await;
+        let mut requested = Ok(());
+        if is_due(applied, snapshot, interval) || bytes_since_snapshot >= limit {
+            requested = trigger.snapshot().await;
         }
         if let Some(index) = log.excess(snapshot, limit) {
-            asked = asked.and(trigger.purge_log(index).await);
+            requested = requested.and(trigger.purge_log(index).await);
         }
-        if let Err(error) = asked {
+        if let Err(error) = requested {
             tracing::warn!(error = %chain(&error), "cannot shorten the Raft log");
         }
     }

@@ -263,7 +263,7 @@ impl SnapshotFile {
 }
 
 /// Runs `work` on a blocking thread. Use this for work whose cost grows with the state.
-async fn in_background<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, MachineError> + Send + 'static,
 ) -> Result<T, MachineError> {
     let done = tokio::task::spawn_blocking(work).await;
@@ -332,14 +332,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             meta: meta.into(),
             body: snapshot.into_inner(),
         };
-        let decoded = in_background(move || Ok((decode_snapshot(&record)?, record))).await;
+        let decoded = run_blocking(move || Ok((decode_snapshot(&record)?, record))).await;
         let ((state, applied), record) = decoded.map_err(read_error)?;
         if let Err(error) = self.check_level(&state) {
             self.halt(&error);
             return Err(write_error(error));
         }
         let file = self.file.clone();
-        in_background(move || file.store(&record))
+        run_blocking(move || file.store(&record))
             .await
             .map_err(write_error)?;
         self.restore(state, applied, meta);
@@ -348,7 +348,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
         let file = self.file.clone();
-        let record = in_background(move || file.load()).await;
+        let record = run_blocking(move || file.load()).await;
         Ok(record.map_err(read_error)?.map(to_snapshot))
     }
 }
@@ -376,7 +376,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
         let firsts = self.applied.firsts().iter().copied().map(Into::into).collect();
         let state = self.state.clone();
         let file = self.file.clone();
-        let stored = in_background(move || {
+        let stored = run_blocking(move || {
             let state = encode(&state);
             let record = SnapshotRecord {
                 meta: (&meta).into(),

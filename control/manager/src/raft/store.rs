@@ -80,7 +80,7 @@ impl StoreOptions {
     ) -> Result<OpenedStore, GroupError> {
         let directory = directory.to_path_buf();
         let cluster_id = cluster_id.to_string();
-        let own = node_id.to_string();
+        let local_id = node_id.to_string();
         let store_dir = directory.clone();
         let opening = move || -> Result<OpenedStore, GroupError> {
             let unlock = self.unlock.as_ref();
@@ -89,7 +89,7 @@ impl StoreOptions {
             if (self.must_exist || self.force_new_cluster_addr.is_some()) && !disk::exists(&keys) {
                 return Err(LogError::Missing { path: keys }.into());
             }
-            let sealer = Arc::new(Sealer::open(&keys, &cluster_id, &own, unlock)?);
+            let sealer = Arc::new(Sealer::open(&keys, &cluster_id, &local_id, unlock)?);
             let mut log = match &self.force_new_cluster_addr {
                 Some(_) => LogStore::open_released(&path, &sealer)?,
                 None => LogStore::open(&path, sealer.clone(), self.must_exist)?,
@@ -103,18 +103,19 @@ impl StoreOptions {
             if let Some(snapshot_end) = snapshot_end {
                 log.catch_up_with(snapshot_end)?;
             }
-            log.purge_behind(machine.snapshot_end());
-            let past = HighWaterMark::open(&directory, raft_id, self.force_new_cluster_addr.is_some());
+            log.defer_purge_until_snapshot(machine.snapshot_end());
+            let high_water_mark =
+                HighWaterMark::open(&directory, raft_id, self.force_new_cluster_addr.is_some());
             if let Some(address) = self.force_new_cluster_addr {
                 let member = Member {
-                    node_id: own,
+                    node_id: local_id,
                     address,
                 };
                 log.force_single_member(raft_id, member)?;
             }
-            log.step_down(raft_id, past.vote())?;
-            let hearing = LeaderLease::new(log.vote()?);
-            Ok((log, machine, past, hearing))
+            log.step_down(raft_id, high_water_mark.vote())?;
+            let lease = LeaderLease::new(log.vote()?);
+            Ok((log, machine, high_water_mark, lease))
         };
         let opened = tokio::task::spawn_blocking(opening).await;
         let opened = opened.map_err(GroupError::Task).flatten();

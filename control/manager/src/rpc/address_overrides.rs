@@ -14,7 +14,7 @@ const MAX_HINTS: usize = 16;
 /// Overrides for the addresses of managers that have moved. All addresses are `host:port`.
 #[derive(Default)]
 pub struct AddressOverrides {
-    own: String,
+    local_address: String,
     inner: Mutex<Inner>,
 }
 
@@ -28,21 +28,21 @@ struct Inner {
 
 impl AddressOverrides {
     /// Creates an empty set of overrides for the manager at `local_address`.
-    pub fn new(own: &str) -> AddressOverrides {
+    pub fn new(local_address: &str) -> AddressOverrides {
         AddressOverrides {
-            own: own.to_string(),
+            local_address: local_address.to_string(),
             inner: Mutex::default(),
         }
     }
 
-    pub fn own(&self) -> &str {
-        &self.own
+    pub fn local_address(&self) -> &str {
+        &self.local_address
     }
 
     /// Returns the address to dial for a node that is listed at `address`.
     pub fn resolve(&self, node_id: &str, address: &str) -> String {
         match self.inner.lock().moved.get(node_id) {
-            Some((listed, now)) if listed == address => now.clone(),
+            Some((listed, current)) if listed == address => current.clone(),
             _ => address.to_string(),
         }
     }
@@ -74,13 +74,13 @@ impl AddressOverrides {
             .lock()
             .moved
             .values()
-            .map(|(_, now)| now.clone())
+            .map(|(_, current)| current.clone())
             .collect()
     }
 
     pub fn add_hint(&self, address: &str) {
         let hints = &mut self.inner.lock().hints;
-        hints.retain(|known| known != address);
+        hints.retain(|hint| hint != address);
         hints.push_front(address.to_string());
         hints.truncate(MAX_HINTS);
     }

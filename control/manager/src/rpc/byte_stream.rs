@@ -38,12 +38,12 @@ pub enum Side {
 
 /// Combines the two directions of a gRPC call into a byte stream. Dropping it closes both directions.
 pub fn join_streams(
-    end: Side,
+    side: Side,
     incoming: Streaming<TunnelChunk>,
     outgoing: mpsc::Sender<TunnelChunk>,
 ) -> ByteStream {
     let incoming = Incoming {
-        end,
+        side,
         chunks: Some(incoming),
         has_ended: false,
     };
@@ -56,7 +56,7 @@ pub fn join_streams(
 
 /// The read half. It keeps the gRPC stream even after EOF, because the other direction may still be in use.
 struct Incoming {
-    end: Side,
+    side: Side,
     /// Always `Some`, except during drop.
     chunks: Option<Streaming<TunnelChunk>>,
     has_ended: bool,
@@ -66,7 +66,7 @@ impl Drop for Incoming {
     /// On the client, drains the response stream in the background until the server closes it. Dropping the
     /// stream would cancel the call and lose the data that has not been sent yet.
     fn drop(&mut self) {
-        if self.end == Side::Client
+        if self.side == Side::Client
             && let Some(mut chunks) = self.chunks.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -115,12 +115,12 @@ impl Outgoing {
 
 impl AsyncWrite for Outgoing {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let part = &bytes[..bytes.len().min(CHUNK_SIZE)];
+        let data = &bytes[..bytes.len().min(CHUNK_SIZE)];
         let chunk = || TunnelChunk {
-            data: Bytes::copy_from_slice(part),
+            data: Bytes::copy_from_slice(data),
             ..TunnelChunk::default()
         };
-        self.poll_send(cx, chunk).map_ok(|()| part.len())
+        self.poll_send(cx, chunk).map_ok(|()| data.len())
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -72,7 +72,7 @@ pub struct Credentials {
     pub identity: watch::Receiver<Identity>,
     /// The advertised and the local `host:port` of this node's manager, if it is behind NAT. Many routers do
     /// not let a host connect to its own public address.
-    pub own_manager: Option<(String, String)>,
+    pub local_manager: Option<(String, String)>,
     pub managers: watch::Receiver<Managers>,
     pub clock: Clock,
 }
@@ -91,7 +91,7 @@ impl Trust {
     fn dial_address<'a>(&'a self, address: &'a str) -> &'a str {
         match self {
             Trust::Member(Credentials {
-                own_manager: Some((advertised, local)),
+                local_manager: Some((advertised, local)),
                 ..
             }) if advertised == address => local,
             _ => address,
@@ -107,13 +107,13 @@ impl Trust {
 
     /// Checks that the peer is still a manager. Its certificate alone does not prove that: an address that
     /// this node learned earlier may belong to a former manager, whose certificate is still valid.
-    fn verify_manager(&self, names: Option<&CertClaims>) -> Result<(), Denied> {
+    fn verify_manager(&self, claims: Option<&CertClaims>) -> Result<(), Denied> {
         let (roster, clock) = match self {
             Trust::Member(credentials) => (credentials.managers.borrow().roster.clone(), &credentials.clock),
             Trust::Pinned(_, clock) => (Roster::default(), clock),
             Trust::Unverified(_) => return Ok(()),
         };
-        check_manager(&roster, names.ok_or(Denied::NotManager)?, clock.now_s())
+        check_manager(&roster, claims.ok_or(Denied::NotManager)?, clock.now_s())
     }
 }
 
@@ -205,11 +205,11 @@ impl Dialer {
     }
 
     /// How long to wait for the peer process: [`SESSION_TIMEOUT`] for a session, and `default` for other channels.
-    fn peer_timeout(&self, usual: Duration) -> Duration {
+    fn peer_timeout(&self, default: Duration) -> Duration {
         if self.kind == Kind::Session {
             SESSION_TIMEOUT
         } else {
-            usual
+            default
         }
     }
 
@@ -253,9 +253,9 @@ impl Dialer {
         let stream = tokio::time::timeout(self.peer_timeout(CONNECT_TIMEOUT), connecting).await;
         let stream = stream.map_err(timed_out)??;
         if is_any {
-            let names = tls::peer_names(stream.get_ref().1.peer_certificates());
+            let claims = tls::peer_claims(stream.get_ref().1.peer_certificates());
             self.trust
-                .verify_manager(names.as_ref())
+                .verify_manager(claims.as_ref())
                 .map_err(|source| DialError::Manager {
                     address: address.to_string(),
                     source,

@@ -13,11 +13,16 @@ const MAX_CHUNK_SIZE: usize = 16 << 10;
 
 /// Manager side: splits a message into chunks if it is large. Unsplit messages may be sent between the
 /// chunks, but chunks of different messages must not be interleaved.
-pub fn split(word: ManagerMessage) -> Vec<ManagerMessage> {
-    if word.encoded_len() <= MAX_CHUNK_SIZE {
-        return vec![word];
+pub fn split(message: ManagerMessage) -> Vec<ManagerMessage> {
+    if message.encoded_len() <= MAX_CHUNK_SIZE {
+        return vec![message];
     }
-    let mut rest = Bytes::from(ManagerToNode { message: Some(word) }.encode_to_vec());
+    let mut rest = Bytes::from(
+        ManagerToNode {
+            message: Some(message),
+        }
+        .encode_to_vec(),
+    );
     let mut chunks = Vec::new();
     while !rest.is_empty() {
         chunks.push(ManagerMessage::Chunk(Chunk {

@@ -41,7 +41,7 @@ const MAX_REDIRECTS: usize = 3;
 
 pub struct SessionConfig {
     pub credentials: Credentials,
-    pub hello: NodeStatus,
+    pub status: NodeStatus,
 }
 
 /// A running session client; dropping it ends the session.
@@ -62,11 +62,11 @@ pub enum SessionEvent {
     },
     Assignments(AssignmentsMessage),
     /// The latest log position that this node has seen. The agent must persist it, and send it in its first status after a restart.
-    Seen(CommitProof),
+    CommitProof(CommitProof),
     /// A manager requests the log of a container on this node.
     Log(LogRequest),
     /// A manager requests a reverse tunnel, to send an API request for a container on this node.
-    Visit(TunnelRequest),
+    Tunnel(TunnelRequest),
     /// The session ended, or no manager accepted one. Reports that were still queued are lost, so send the
     /// state of all tasks again after the next `Connected`.
     Disconnected {
@@ -83,7 +83,7 @@ pub enum NodeMessage {
     Report(Vec<TaskReport>),
     /// This node's tables reflect all assignments up to this index.
     Applied(u64),
-    Hello(NodeStatus),
+    Status(NodeStatus),
 }
 
 /// Starts the session client. It keeps reconnecting, tries all managers, and follows redirects to the leader.
@@ -92,13 +92,13 @@ pub fn start_session(config: SessionConfig) -> SessionHandle {
     let (sender, messages) = mpsc::channel(64);
     let credentials = config.credentials;
     let client = SessionClient {
-        seen: config.hello.seen.clone(),
+        commit_proof: config.status.seen.clone(),
         managers: RpcLeaderLookup {
             dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::default()),
             credentials,
             cached: Arc::default(),
         },
-        hello: config.hello,
+        status: config.status,
         contents: ContentCache::default(),
         peers_digest: Vec::new(),
         events: events_sender,
@@ -112,8 +112,8 @@ pub fn start_session(config: SessionConfig) -> SessionHandle {
 
 struct SessionClient {
     managers: RpcLeaderLookup,
-    hello: NodeStatus,
-    seen: Option<CommitProof>,
+    status: NodeStatus,
+    commit_proof: Option<CommitProof>,
     contents: ContentCache,
     /// The digest from the latest assignments. It is safe to report, because the agent either applies all
     /// assignments or starts a new client.
@@ -207,7 +207,7 @@ impl SessionClient {
                 Ok(OpenOutcome::Session(session)) => {
                     // If the node's status changed while the session was opening, send the new status. A send error is ignored, because `serve` reports a broken session.
                     if self.discard_stale()? {
-                        let hello = wrap_message(AgentMessage::Status(self.hello.clone()));
+                        let hello = wrap_message(AgentMessage::Status(self.status.clone()));
                         session.outgoing.send(hello).await.unwrap_or_default();
                     }
                     self.links.clear();
@@ -250,7 +250,7 @@ impl SessionClient {
         let mut has_changed = false;
         loop {
             match self.messages.try_recv() {
-                Ok(NodeMessage::Hello(hello)) => (self.hello, has_changed) = (hello, true),
+                Ok(NodeMessage::Status(status)) => (self.status, has_changed) = (status, true),
                 Ok(NodeMessage::Report(_) | NodeMessage::Applied(_)) => {}
                 Err(mpsc::error::TryRecvError::Empty) => return Ok(has_changed),
                 Err(mpsc::error::TryRecvError::Disconnected) => return Err(HandleDropped),
@@ -276,14 +276,14 @@ impl SessionClient {
             .max_decoding_message_size(MAX_MESSAGE_SIZE)
             .max_encoding_message_size(MAX_MESSAGE_SIZE);
         let (outgoing, requests) = mpsc::channel(SEND_QUEUE_SIZE);
-        let hello = wrap_message(AgentMessage::Status(NodeStatus {
-            seen: self.seen.clone(),
-            cached: Some(self.contents.held()),
+        let status = wrap_message(AgentMessage::Status(NodeStatus {
+            seen: self.commit_proof.clone(),
+            cached: Some(self.contents.cached_keys()),
             peers_digest: self.peers_digest.clone(),
-            ..self.hello.clone()
+            ..self.status.clone()
         }));
         outgoing
-            .try_send(hello)
+            .try_send(status)
             .map_err(|_| Status::internal("a new queue is full"))?;
         let opening = async {
             let mut incoming = client.session(ReceiverStream::new(requests)).await?.into_inner();
@@ -359,8 +359,8 @@ impl SessionClient {
                     let Some(message) = message else {
                         return Err(HandleDropped);
                     };
-                    for part in self.to_wire(message) {
-                        if outgoing.send(wrap_message(part)).await.is_err() {
+                    for wire_message in self.to_wire(message) {
+                        if outgoing.send(wrap_message(wire_message)).await.is_err() {
                             return Ok("the session broke".to_string());
                         }
                     }
@@ -383,8 +383,8 @@ impl SessionClient {
             return Ok(None);
         };
         Ok(match payload {
-            ManagerMessage::Content(item) => {
-                self.contents.add(item);
+            ManagerMessage::Content(content) => {
+                self.contents.add(content);
                 None
             }
             ManagerMessage::Assignments(mut assignments) => {
@@ -394,12 +394,12 @@ impl SessionClient {
                 self.peers_digest.clone_from(&assignments.peers_digest);
                 Some(SessionEvent::Assignments(*assignments))
             }
-            ManagerMessage::Seen(seen) => {
-                self.seen = Some(seen.clone());
-                Some(SessionEvent::Seen(seen))
+            ManagerMessage::Seen(proof) => {
+                self.commit_proof = Some(proof.clone());
+                Some(SessionEvent::CommitProof(proof))
             }
             ManagerMessage::Log(request) => Some(SessionEvent::Log(request)),
-            ManagerMessage::Tunnel(request) => Some(SessionEvent::Visit(request)),
+            ManagerMessage::Tunnel(request) => Some(SessionEvent::Tunnel(request)),
             ManagerMessage::Welcome(welcome) => {
                 period.send_replace(Duration::from_millis(welcome.heartbeat_period_ms.max(100)));
                 None
@@ -416,20 +416,22 @@ impl SessionClient {
                 .map(AgentMessage::Report)
                 .collect(),
             NodeMessage::Applied(index) => vec![AgentMessage::Applied(index)],
-            NodeMessage::Hello(hello) => {
-                self.hello = hello.clone();
-                vec![AgentMessage::Status(hello)]
+            NodeMessage::Status(status) => {
+                self.status = status.clone();
+                vec![AgentMessage::Status(status)]
             }
         }
     }
 }
 
-fn wrap_message(mut word: AgentMessage) -> NodeToManager {
+fn wrap_message(mut message: AgentMessage) -> NodeToManager {
     // A long list of problems must not push the message over the manager's size limit.
-    if let AgentMessage::Status(hello) = &mut word {
-        hello.message = hello.problems();
+    if let AgentMessage::Status(status) = &mut message {
+        status.message = status.problems();
     }
-    NodeToManager { message: Some(word) }
+    NodeToManager {
+        message: Some(message),
+    }
 }
 
 /// Sends heartbeats until the session's queue closes. Sends one at once when the period changes.
@@ -439,10 +441,10 @@ async fn send_heartbeats(
     clock: Clock,
 ) {
     loop {
-        let now = *period.borrow_and_update();
+        let interval = *period.borrow_and_update();
         tokio::select! {
             // Jitter by up to 10%, as swarmkit does.
-            () = tokio::time::sleep(now.mul_f64(rand::random_range(0.9..1.0))) => {}
+            () = tokio::time::sleep(interval.mul_f64(rand::random_range(0.9..1.0))) => {}
             Ok(()) = period.changed() => {}
         }
         let beat = NodeHeartbeat { now: clock.now() };

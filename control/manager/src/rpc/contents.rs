@@ -13,23 +13,23 @@ use skep_model::{AssignmentsKind, AssignmentsMessage, PayloadAssignment, payload
 use super::wire::{CachedContents, ManagerMessage};
 
 /// The max number of cached keys that a `NodeStatus` lists, because its size is limited. The manager resends the contents whose keys are not listed.
-const MAX_HELD: usize = 4096;
+const MAX_CACHED_KEYS: usize = 4096;
 
 /// Manager side: splits a message into one message per content that the node lacks, followed by the
 /// assignments without contents.
-pub fn split(message: ManagerMessage, held: &CachedContents) -> Vec<ManagerMessage> {
+pub fn split(message: ManagerMessage, cached: &CachedContents) -> Vec<ManagerMessage> {
     let ManagerMessage::Assignments(mut assignments) = message else {
         return vec![message];
     };
     // Only a complete set can rely on the reported cache, because the node drops all other contents when it applies that set.
     let is_complete = assignments.kind() == AssignmentsKind::Complete;
-    let held: BTreeSet<&String> = held.keys.iter().filter(|_| is_complete).collect();
+    let cached: BTreeSet<&String> = cached.keys.iter().filter(|_| is_complete).collect();
     let mut messages = Vec::new();
-    for (key, item) in &mut assignments.changes.put.payloads {
-        if !held.contains(key) {
-            messages.push(ManagerMessage::Content(item.clone()));
+    for (key, assignment) in &mut assignments.changes.put.payloads {
+        if !cached.contains(key) {
+            messages.push(ManagerMessage::Content(assignment.clone()));
         }
-        item.data = Bytes::new();
+        assignment.data = Bytes::new();
     }
     messages.push(ManagerMessage::Assignments(assignments));
     messages
@@ -44,14 +44,15 @@ pub struct MissingContent(String);
 pub struct ContentCache(BTreeMap<String, Bytes>);
 
 impl ContentCache {
-    pub fn held(&self) -> CachedContents {
+    pub fn cached_keys(&self) -> CachedContents {
         CachedContents {
-            keys: self.0.keys().take(MAX_HELD).cloned().collect(),
+            keys: self.0.keys().take(MAX_CACHED_KEYS).cloned().collect(),
         }
     }
 
-    pub fn add(&mut self, item: PayloadAssignment) {
-        self.0.insert(payload_key(item.kind(), &item.id), item.data);
+    pub fn add(&mut self, assignment: PayloadAssignment) {
+        self.0
+            .insert(payload_key(assignment.kind(), &assignment.id), assignment.data);
     }
 
     /// Puts the contents into the assignments, and forgets those that the node no longer needs.
@@ -61,8 +62,8 @@ impl ContentCache {
     pub fn fill(&mut self, assignments: &mut AssignmentsMessage) -> Result<(), MissingContent> {
         let is_complete = assignments.kind() == AssignmentsKind::Complete;
         let changes = &mut assignments.changes;
-        for (key, item) in &mut changes.put.payloads {
-            item.data = self
+        for (key, assignment) in &mut changes.put.payloads {
+            assignment.data = self
                 .0
                 .get(key)
                 .ok_or_else(|| MissingContent(key.clone()))?
@@ -136,7 +137,7 @@ mod tests {
     #[test]
     fn a_set_larger_than_a_message_arrives_and_a_new_leader_sends_only_what_is_missing() {
         let mut contents = ContentCache::default();
-        let held = contents.held();
+        let held = contents.cached_keys();
         assert_eq!(
             receive(
                 &mut contents,
@@ -144,17 +145,17 @@ mod tests {
             ),
             75
         );
-        let held = contents.held();
+        let held = contents.cached_keys();
         let second = configs(5..77);
         assert_eq!(
             receive(&mut contents, split(assignments_message(None, &second), &held)),
             2
         );
-        assert_eq!(contents.held().keys.len(), 72);
+        assert_eq!(contents.cached_keys().keys.len(), 72);
         // What the node had when the session began may be gone by now.
         let words = split(assignments_message(Some(&second), &configs(4..6)), &held);
         assert_eq!(receive(&mut contents, words), 1);
-        assert_eq!(contents.held().keys, ["config/c4", "config/c5"]);
+        assert_eq!(contents.cached_keys().keys, ["config/c4", "config/c5"]);
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl Gate {
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
     /// The claims of the client certificate, if there is one.
-    pub names: Option<Arc<CertClaims>>,
+    pub claims: Option<Arc<CertClaims>>,
     /// The connection's source address.
     pub source: Option<IpAddr>,
 }

@@ -57,7 +57,8 @@ fn verify_peer(
     identity: &Identity,
     peers: &[MovePeer],
 ) -> io::Result<String> {
-    let names = tls::peer_names(certificates).filter(|names| names.subject.cluster_id == identity.cluster_id);
+    let names =
+        tls::peer_claims(certificates).filter(|names| names.subject.cluster_id == identity.cluster_id);
     let found = names.and_then(|names| {
         peers
             .iter()

@@ -56,12 +56,12 @@ impl<T> Pending<T> {
     /// Waits until the node opens the stream. Returns `None` on timeout.
     pub async fn wait(mut self) -> Option<T> {
         for _ in 0..MAX_WAIT_PERIODS {
-            if let Ok(begun) = tokio::time::timeout(SILENCE_TIMEOUT, &mut self.receiver).await {
-                return begun.ok();
+            if let Ok(stream) = tokio::time::timeout(SILENCE_TIMEOUT, &mut self.receiver).await {
+                return stream.ok();
             }
             // A missing entry means that the node's stream is just being delivered, so keep waiting.
-            if let Some(waiting) = self.entry.streams.waiting.lock().get_mut(&self.entry.id)
-                && !std::mem::take(&mut waiting.is_node_busy)
+            if let Some(waiter) = self.entry.streams.waiting.lock().get_mut(&self.entry.id)
+                && !std::mem::take(&mut waiter.is_node_busy)
             {
                 break;
             }
@@ -83,12 +83,12 @@ impl<T> PendingStreams<T> {
     pub fn register(self: &Arc<PendingStreams<T>>, node_id: &str) -> Pending<T> {
         let (sender, receiver) = oneshot::channel();
         let id = object_id(rand::random());
-        let waiting = Waiter {
+        let waiter = Waiter {
             node_id: node_id.to_string(),
             sender,
             is_node_busy: false,
         };
-        self.waiting.lock().insert(id.clone(), waiting);
+        self.waiting.lock().insert(id.clone(), waiter);
         Pending {
             entry: Entry {
                 streams: Arc::clone(self),
@@ -105,10 +105,10 @@ impl<T> PendingStreams<T> {
         if waiting.get(id)?.node_id != node_id {
             return None;
         }
-        let Waiter { sender: begun, .. } = waiting.remove(id)?;
+        let Waiter { sender: sender, .. } = waiting.remove(id)?;
         let others = waiting.values_mut().filter(|other| other.node_id == node_id);
         others.for_each(|other| other.is_node_busy = true);
-        (!begun.is_closed()).then_some(begun)
+        (!sender.is_closed()).then_some(sender)
     }
 }
 

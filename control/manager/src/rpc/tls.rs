@@ -20,7 +20,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, S
 use skep_model::CertClaims;
 
 use crate::ca::Identity;
-use crate::ca::subject::parse_names;
+use crate::ca::subject::parse_claims;
 
 /// The ALPN protocol of heartbeat connections. They use HTTP/2 like all others, but are served on a dedicated
 /// thread.
@@ -50,8 +50,8 @@ impl TimeProvider for FixedTime {
 }
 
 /// Returns the claims of the peer's certificate. Returns `None` if there is no certificate, or if it is not a node certificate.
-pub fn peer_names(certificates: Option<&[CertificateDer<'_>]>) -> Option<CertClaims> {
-    parse_names(certificates?.first()?)
+pub fn peer_claims(certificates: Option<&[CertificateDer<'_>]>) -> Option<CertClaims> {
+    parse_claims(certificates?.first()?)
 }
 
 fn provider() -> Arc<CryptoProvider> {

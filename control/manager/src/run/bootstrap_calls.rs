@@ -32,9 +32,9 @@ fn refused(error: TlsError) -> JoinError {
     JoinError::Refused(error.to_string())
 }
 
-fn unreachable(address: &str, why: &str) -> JoinError {
+fn unreachable(address: &str, reason: &str) -> JoinError {
     JoinError::Unreachable {
-        last: format!("{address}: {why}"),
+        last: format!("{address}: {reason}"),
     }
 }
 

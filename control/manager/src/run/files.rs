@@ -47,7 +47,7 @@ struct Content {
     #[serde(skip_serializing_if = "Option::is_none")]
     format: Option<u32>,
     #[serde(flatten)]
-    facts: MemberInfo,
+    info: MemberInfo,
 }
 
 /// The file's content with a checksum, so that a flipped bit in an address or a Raft id is detected.
@@ -83,7 +83,7 @@ pub(super) fn load_member_info(state_dir: &Path) -> Result<Option<MemberInfo>, R
         return Ok(None);
     };
     match Checksummed::read(&bytes) {
-        Ok(content) if content.format == Some(FORMAT) => Ok(Some(content.facts)),
+        Ok(content) if content.format == Some(FORMAT) => Ok(Some(content.info)),
         Ok(_) => Err(RunError::Incompatible { path }),
         Err(source) => Err(RunError::Decode { path, source }),
     }
@@ -101,16 +101,16 @@ pub fn check_format(state_dir: &Path) -> Result<(), RunError> {
 }
 
 /// Persists the identity and `node.json`, which makes this node a member from its next start on.
-pub(super) fn store(state_dir: &Path, identity: &Identity, facts: &MemberInfo) -> Result<(), RunError> {
+pub(super) fn store(state_dir: &Path, identity: &Identity, info: &MemberInfo) -> Result<(), RunError> {
     identity.store(state_dir, None)?;
-    store_member_info(state_dir, facts)
+    store_member_info(state_dir, info)
 }
 
-pub fn store_member_info(state_dir: &Path, facts: &MemberInfo) -> Result<(), RunError> {
+pub fn store_member_info(state_dir: &Path, info: &MemberInfo) -> Result<(), RunError> {
     let path = state_dir.join(NODE_FILE);
     let content = Content {
         format: Some(FORMAT),
-        facts: facts.clone(),
+        info: info.clone(),
     };
     let checked = Checksummed::new(content).and_then(|checked| serde_json::to_vec_pretty(&checked));
     let bytes = checked.map_err(|source| RunError::Decode {

@@ -22,28 +22,28 @@ pub async fn force_new_cluster(
     unlock: Option<UnlockKey>,
     listen: Option<SocketAddr>,
     advertise: Option<String>,
-    after: u64,
+    after_generation: u64,
     newest_level: u32,
 ) -> Result<RunningManager, RunError> {
-    let mut facts = files::load_member_info(state_dir)?.ok_or(RunError::NotMember)?;
-    facts.listen = listen.unwrap_or(facts.listen);
-    facts.advertise = advertise.unwrap_or(facts.advertise);
-    facts.managers = vec![facts.advertise.clone()];
+    let mut info = files::load_member_info(state_dir)?.ok_or(RunError::NotMember)?;
+    info.listen = listen.unwrap_or(info.listen);
+    info.advertise = advertise.unwrap_or(info.advertise);
+    info.managers = vec![info.advertise.clone()];
     let config = ManagerConfig {
         newest_level,
-        ..facts.manager_config(state_dir, identity.clone(), unlock.clone())
+        ..info.manager_config(state_dir, identity.clone(), unlock.clone())
     };
     let store = StoreOptions {
         newest_level,
         must_exist: true,
         unlock,
-        force_new_cluster_addr: Some(facts.advertise.clone()),
+        force_new_cluster_addr: Some(info.advertise.clone()),
     };
     let change = Change::ForceNewCluster(ForceNewCluster {
         node_id: identity.node_id.clone(),
-        manager_address: facts.advertise.clone(),
+        manager_address: info.advertise.clone(),
         commit_proof_key: rand::random::<[u8; 32]>().to_vec(),
-        after_generation: after,
+        after_generation,
     });
     let propose = |manager: Manager| {
         let change = change.clone();
@@ -54,7 +54,7 @@ pub async fn force_new_cluster(
         if let Some(restored) = state.cluster.as_ref().and_then(|cluster| cluster.restored) {
             tracing::warn!("{}", restore_warning(&restored));
         }
-        files::store_member_info(state_dir, &facts)
+        files::store_member_info(state_dir, &info)
     };
     start::start_sole_manager(config, store, propose, finish).await
 }

@@ -67,11 +67,11 @@ pub async fn init(
     let cert_pem = authority.sign(&request, &subject, params.clock.now_s(), lifetime)?;
     let identity =
         Identity::from_pem(cert_pem, key_pem, authority.root_pem.clone()).ok_or(RunError::Certificate)?;
-    let facts = MemberInfo::for_sole_manager(identity.raft_id, listen, advertise);
+    let info = MemberInfo::for_sole_manager(identity.raft_id, listen, advertise);
     let config = ManagerConfig {
         newest_level: params.newest_level,
         clock: params.clock.clone(),
-        ..facts.manager_config(state_dir, identity.clone(), None)
+        ..info.manager_config(state_dir, identity.clone(), None)
     };
     let running = start::assemble(config, StoreOptions::new(params.newest_level)).await?;
     let bootstrap = async {
@@ -82,7 +82,7 @@ pub async fn init(
             .propose(command)
             .await
             .map_err(RunError::FirstCommand)?;
-        files::store(state_dir, &identity, &facts)?;
+        files::store(state_dir, &identity, &info)?;
         integrity::finish(state_dir)
     };
     match bootstrap.await {

@@ -109,7 +109,7 @@ pub fn load(
     state_dir: &Path,
     unlock: Option<&UnlockKey>,
 ) -> Result<Option<(MemberInfo, Identity)>, RunError> {
-    let Some(facts) = load_member_info(state_dir)? else {
+    let Some(info) = load_member_info(state_dir)? else {
         check_empty(state_dir)?;
         return Ok(None);
     };
@@ -131,13 +131,13 @@ pub fn load(
         Err(error) => return Err(error.into()),
     };
     // Skip this check on a worker: it does not need any keys left over from an interrupted demotion.
-    if facts.raft_id != 0 {
+    if info.raft_id != 0 {
         check_keys(&raft_dir(state_dir).join(KEY_FILE), unlock)?;
     }
-    if unfinished.is_some() && facts.raft_id == 0 {
+    if unfinished.is_some() && info.raft_id == 0 {
         finish(state_dir)?;
     }
-    Ok(Some((facts, identity)))
+    Ok(Some((info, identity)))
 }
 
 /// Fails if `unlock` does not open the Raft keys. Also cleans up after an interrupted change of the unlock

@@ -76,7 +76,7 @@ pub async fn join(
         if managers.addresses.is_empty() {
             managers.addresses = remote_addrs.to_vec();
         }
-        let facts = MemberInfo {
+        let info = MemberInfo {
             raft_id: issued.raft_id,
             listen,
             advertise: advertise.to_string(),
@@ -84,7 +84,7 @@ pub async fn join(
         };
         let start_member = async {
             // Persist before the other managers rely on this node, so that it resumes the join after a crash.
-            files::store(state_dir, &identity, &facts)?;
+            files::store(state_dir, &identity, &info)?;
             if identity.role == Role::Worker {
                 return integrity::finish(state_dir)
                     .map(|()| None)
@@ -94,10 +94,10 @@ pub async fn join(
                 newest_level,
                 initial_roster: managers.roster.clone(),
                 clock: clock.clone(),
-                ..facts.manager_config(state_dir, identity.clone(), None)
+                ..info.manager_config(state_dir, identity.clone(), None)
             };
             let running = start::assemble_on(listener?, config, StoreOptions::new(newest_level)).await?;
-            become_member(state_dir, running, without(&managers, advertise))
+            become_member(state_dir, running, without_address(&managers, advertise))
                 .await
                 .map(Some)
         };
@@ -106,7 +106,7 @@ pub async fn join(
             // The leader has removed the node.
             Err(error @ JoinError::NotMember(ClientError::Refused(_))) => return Err(error),
             Err(error) => {
-                abort_join(&identity, without(&managers, advertise), clock).await;
+                abort_join(&identity, without_address(&managers, advertise), clock).await;
                 return Err(error);
             }
         };
@@ -123,9 +123,9 @@ pub async fn join(
     joined
 }
 
-fn without(managers: &Managers, own: &str) -> Managers {
+fn without_address(managers: &Managers, excluded: &str) -> Managers {
     let mut others = managers.clone();
-    others.addresses.retain(|address| address != own);
+    others.addresses.retain(|address| address != excluded);
     others
 }
 
@@ -133,7 +133,7 @@ fn without(managers: &Managers, own: &str) -> Managers {
 async fn abort_join(identity: &Identity, managers: Managers, clock: Clock) {
     let client = NodeClient::new(Credentials {
         identity: watch::Sender::new(identity.clone()).subscribe(),
-        own_manager: None,
+        local_manager: None,
         managers: watch::Sender::new(managers).subscribe(),
         clock,
     });
@@ -171,7 +171,7 @@ async fn request_certificate(
         description: Some(params.description),
         newest_level: params.newest_level,
     };
-    let mut last = JoinError::NoRemote;
+    let mut last_error = JoinError::NoRemote;
     for address in remote_addrs {
         let issued = async {
             let root_pem = fetch_root(address, join_token).await?;
@@ -193,11 +193,11 @@ async fn request_certificate(
             }
             // Try the next manager only if this one was unreachable. A refusal would be the same from all
             // managers.
-            Err(error @ JoinError::Unreachable { .. }) => last = error,
+            Err(error @ JoinError::Unreachable { .. }) => last_error = error,
             Err(error) => return Err(error),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Asks the leader to make this manager a voter, and waits until this manager has the swarm's state. On an error, the manager is stopped.
@@ -229,8 +229,8 @@ async fn become_member(
         tracing::warn!(error = %chain(&error), "this manager may be a voter already: it stays");
     }
     let mut state = running.manager.state();
-    let own = running.identity.node_id.clone();
-    let arrived = state.wait_for(|state| state.nodes.contains_key(&own) && running.is_voter());
+    let node_id = running.identity.node_id.clone();
+    let arrived = state.wait_for(|state| state.nodes.contains_key(&node_id) && running.is_voter());
     if !matches!(tokio::time::timeout(APPLY_TIMEOUT, arrived).await, Ok(Ok(_))) {
         tracing::warn!("this manager does not have the swarm's state yet");
     }

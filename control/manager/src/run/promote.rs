@@ -32,25 +32,25 @@ pub async fn promote(
     clock: Clock,
     newest_level: u32,
 ) -> Result<RunningManager, RunError> {
-    let facts = files::load_member_info(state_dir)?.ok_or(RunError::NotMember)?;
+    let info = files::load_member_info(state_dir)?.ok_or(RunError::NotMember)?;
     let config = ManagerConfig {
         raft_id,
         newest_level,
         initial_roster: roster,
         clock,
-        ..facts.manager_config(state_dir, identity.clone(), None)
+        ..info.manager_config(state_dir, identity.clone(), None)
     };
-    if facts.raft_id == raft_id {
+    if info.raft_id == raft_id {
         return start::start(ManagerConfig { unlock, ..config }).await;
     }
     remove_store(state_dir).await?;
     files::make_dir(&files::raft_dir(state_dir))?;
-    let facts = MemberInfo { raft_id, ..facts };
+    let info = MemberInfo { raft_id, ..info };
     let store = StoreOptions::new(config.newest_level);
     let running = start::assemble(config, store).await?;
     // Write `node.json` only after the store exists, so that a restart finds the store that the file refers
     // to.
-    match files::store_member_info(state_dir, &facts) {
+    match files::store_member_info(state_dir, &info) {
         Ok(()) => Ok(running),
         Err(error) => {
             running.stop().await;
@@ -82,17 +82,17 @@ pub async fn demote(
     generation: u64,
     lock: Option<&UnlockKey>,
 ) -> Result<(), RunError> {
-    let facts = files::load_member_info(state_dir)?.ok_or(RunError::NotMember)?;
+    let info = files::load_member_info(state_dir)?.ok_or(RunError::NotMember)?;
     if let Some(running) = running {
         let state = running.manager.state().borrow().clone();
-        let known = state.cluster.as_ref().map(|cluster| cluster.generation);
+        let stored_generation = state.cluster.as_ref().map(|cluster| cluster.generation);
         let identity = running.identity.clone();
         running.stop().await;
-        if known.is_some_and(|known| known < generation) {
-            retained_store::retain(state_dir, &facts, &identity, lock, generation)?;
+        if stored_generation.is_some_and(|stored_generation| stored_generation < generation) {
+            retained_store::retain(state_dir, &info, &identity, lock, generation)?;
         }
     }
-    files::store_member_info(state_dir, &MemberInfo { raft_id: 0, ..facts })?;
+    files::store_member_info(state_dir, &MemberInfo { raft_id: 0, ..info })?;
     remove_store(state_dir).await
 }
 

@@ -46,14 +46,14 @@ pub async fn restore(
     let (state, identity) = new_state(backup, host, &clock)?;
     let unlock_key = state.cluster.as_ref().map_or("", |cluster| &cluster.unlock_key);
     let lock = UnlockKey::from_state(unlock_key).map_err(RunError::UnlockKey)?;
-    let facts = MemberInfo::for_sole_manager(identity.raft_id, listen, &host.manager_address);
+    let info = MemberInfo::for_sole_manager(identity.raft_id, listen, &host.manager_address);
     let config = ManagerConfig {
-        newest_level: host.newest_level,
+        newest_level: host.max_level,
         clock,
-        ..facts.manager_config(state_dir, identity, lock.clone())
+        ..info.manager_config(state_dir, identity, lock.clone())
     };
     integrity::prepare(state_dir, Step::Restore)?;
-    let started = store_and_start(config, &facts, state).await;
+    let started = store_and_start(config, &info, state).await;
     if started.is_err() {
         integrity::clear(state_dir)?;
     }
@@ -64,8 +64,8 @@ pub async fn restore(
 async fn find_running_manager(state: &ClusterState, clock: &Clock) -> Option<String> {
     let root_pem = root_ca::trusted(state.cluster.as_ref()?);
     let addresses = state.nodes.values().filter_map(|node| {
-        let usual = || Some(SocketAddr::new(node.address.parse().ok()?, DEFAULT_MANAGER_PORT));
-        node.manager_address.parse().ok().or_else(usual)
+        let default_address = || Some(SocketAddr::new(node.address.parse().ok()?, DEFAULT_MANAGER_PORT));
+        node.manager_address.parse().ok().or_else(default_address)
     });
     let root_pem = &root_pem;
     let checks = addresses.map(|address: SocketAddr| async move {
@@ -80,8 +80,8 @@ fn new_state(backup: Backup, host: &Host, clock: &Clock) -> Result<(ClusterState
     let (key_pem, csr_pem) = generate_csr()?;
     let request = SigningRequest::from_pem(&csr_pem)?;
     let node_id = backup.node_id.clone();
-    let seen_key = rand::random::<[u8; 32]>().to_vec();
-    let state = take_over(backup, host, request.key_digest(), seen_key, clock.now())?;
+    let commit_proof_key = rand::random::<[u8; 32]>().to_vec();
+    let state = take_over(backup, host, request.key_digest(), commit_proof_key, clock.now())?;
     let (Some(cluster), Some(node)) = (&state.cluster, state.nodes.get(&node_id)) else {
         return Err(RunError::Certificate);
     };
@@ -98,7 +98,7 @@ fn new_state(backup: Backup, host: &Host, clock: &Clock) -> Result<(ClusterState
 
 async fn store_and_start(
     config: ManagerConfig,
-    facts: &MemberInfo,
+    info: &MemberInfo,
     state: ClusterState,
 ) -> Result<RunningManager, RunError> {
     let state_dir = &config.state_dir;
@@ -120,7 +120,7 @@ async fn store_and_start(
     let barrier = |manager: Manager| async move { manager.barrier().await };
     let finish = |_: &RunningManager| {
         config.identity.store(state_dir, lock.as_ref())?;
-        files::store_member_info(state_dir, facts)?;
+        files::store_member_info(state_dir, info)?;
         integrity::finish(state_dir)
     };
     start::start_sole_manager(config.clone(), store, barrier, finish).await

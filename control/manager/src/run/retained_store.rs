@@ -32,7 +32,7 @@ fn generation(dir: &Path) -> Option<u64> {
 /// again.
 pub(super) fn retain(
     state_dir: &Path,
-    facts: &MemberInfo,
+    info: &MemberInfo,
     identity: &Identity,
     lock: Option<&UnlockKey>,
     generation: u64,
@@ -40,7 +40,7 @@ pub(super) fn retain(
     let dir = state_dir.join(format!("{PREFIX}{generation}"));
     files::make_dir(&dir)?;
     identity.store(&dir, lock)?;
-    files::store_member_info(&dir, facts)?;
+    files::store_member_info(&dir, info)?;
     tracing::warn!(folder = %dir.display(), "the swarm went on without this manager: what it had is kept");
     for name in [high_water_mark::FILE, RAFT_DIR] {
         move_if_exists(&state_dir.join(name), &dir.join(name))?;
@@ -53,7 +53,7 @@ pub(super) fn retain(
 /// # Errors
 /// Fails if a file cannot be moved. The call is safe to retry.
 pub fn restore_retained(state_dir: &Path) -> Result<u64, RunError> {
-    let is_worker = files::load_member_info(state_dir)?.is_some_and(|facts| facts.raft_id == 0);
+    let is_worker = files::load_member_info(state_dir)?.is_some_and(|info| info.raft_id == 0);
     let Some(dir) = list_retained(state_dir).pop().filter(|_| is_worker) else {
         return Ok(0);
     };

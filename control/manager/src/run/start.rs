@@ -106,7 +106,7 @@ pub struct RunningManager {
     pub(super) group: Arc<Group>,
     pub(super) proposer: Arc<Proposer>,
     #[cfg(test)]
-    pub(super) lead: Arc<LeaderRunner>,
+    pub(super) leader_runner: Arc<LeaderRunner>,
     pub(super) identity_tx: watch::Sender<Identity>,
     pub(super) gate: Arc<Gate>,
     tasks: TaskTracker,
@@ -142,7 +142,7 @@ pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
         force_new_cluster_addr: None,
     };
     let running = assemble(config, store).await?;
-    let members = tokio::time::timeout(MEMBERS_TIMEOUT, running.group.known_membership());
+    let members = tokio::time::timeout(MEMBERS_TIMEOUT, running.group.wait_for_membership());
     if !matches!(members.await, Ok(Some(_))) {
         tracing::info!("this manager is no member yet");
     }
@@ -160,11 +160,11 @@ pub(super) async fn start_sole_manager<T, F: Future<Output = Result<T, ControlEr
 ) -> Result<RunningManager, RunError> {
     let running = assemble(config, store).await?;
     running.gate.close();
-    let end = Instant::now() + LEADER_TIMEOUT;
+    let deadline = Instant::now() + LEADER_TIMEOUT;
     let finished = loop {
         match first(running.manager.clone()).await {
             Ok(_) => break finish(&running),
-            Err(ControlError::NoLeader) if Instant::now() < end => {}
+            Err(ControlError::NoLeader) if Instant::now() < deadline => {}
             Err(error) => break Err(RunError::FirstCommand(error)),
         }
     };
@@ -191,7 +191,7 @@ pub(super) async fn assemble_on(
     let (renewed, current) = watch::channel(identity.clone());
     let credentials = Credentials {
         identity: current.clone(),
-        own_manager: None,
+        local_manager: None,
         // Members are dialed by node id, and the Raft membership decides who is a member. So no list of
         // managers is needed.
         managers: watch::Sender::new(Managers::default()).subscribe(),
@@ -214,14 +214,14 @@ pub(super) async fn assemble_on(
     inspect::notify_observer(&proposer);
     let health = Arc::new(Health::new(group.clone()));
     let node_requests = Arc::new(NodeRequests::new(proposer.clone()));
-    let lead = Arc::new(LeaderRunner::new(proposer.clone(), heartbeats.clone()));
+    let leader_runner = Arc::new(LeaderRunner::new(proposer.clone(), heartbeats.clone()));
     let server = Arc::new(ServerState {
         group: group.clone(),
         heartbeats: heartbeats.clone(),
         proposer: proposer.clone(),
         node_requests: node_requests.clone(),
-        lead: lead.clone(),
-        guard: Arc::new(Authorizer::new(
+        leader_runner: leader_runner.clone(),
+        authorizer: Arc::new(Authorizer::new(
             group.clone(),
             &identity.cluster_id,
             config.initial_roster,
@@ -234,7 +234,7 @@ pub(super) async fn assemble_on(
         proposer: proposer.clone(),
         health: health.clone(),
         node_requests,
-        dispatcher: lead.dispatcher.clone(),
+        dispatcher: leader_runner.dispatcher.clone(),
         leader: group.leader(),
         started_at: Instant::now(),
     });
@@ -267,7 +267,7 @@ pub(super) async fn assemble_on(
         })
     };
     tasks.spawn(heartbeat_thread.map_err(RunError::Thread)?);
-    spawn(Box::pin(server.guard.clone().watch_access()));
+    spawn(Box::pin(server.authorizer.clone().watch_access()));
     spawn(Box::pin(group.clone().watch_leader()));
     spawn(Box::pin(health.watch()));
     spawn(Box::pin(run(group.clone())));
@@ -276,7 +276,7 @@ pub(super) async fn assemble_on(
     spawn(Box::pin(run_clock_sync(group.clone())));
     spawn(Box::pin(run_snapshot_trigger(group.clone())));
     spawn(Box::pin(run_rollback_detection(group.clone())));
-    spawn(Box::pin(lead.clone().run()));
+    spawn(Box::pin(leader_runner.clone().run()));
     tasks.close();
     Ok(RunningManager {
         manager,
@@ -286,7 +286,7 @@ pub(super) async fn assemble_on(
         group,
         proposer,
         #[cfg(test)]
-        lead,
+        leader_runner,
         identity_tx: renewed,
         gate,
         tasks,
@@ -305,7 +305,7 @@ impl RunningManager {
     pub(super) fn credentials(&self, others: Managers) -> Credentials {
         Credentials {
             identity: self.identity_tx.subscribe(),
-            own_manager: None,
+            local_manager: None,
             managers: watch::Sender::new(others).subscribe(),
             clock: self.clock().clone(),
         }
@@ -327,7 +327,7 @@ impl RunningManager {
     /// while it was down.
     pub fn is_member(&self) -> bool {
         let membership = self.group.membership();
-        let known = membership.get_node(&self.raft_id);
+        let listed = membership.get_node(&self.raft_id);
         // Check the state too. A new address reaches the state after the membership, and the request may be interrupted in between.
         let state = self.manager.state().borrow().clone();
         let stored_address = state
@@ -336,7 +336,7 @@ impl RunningManager {
             .map(|node| &node.manager_address);
         let is_outdated = stored_address
             .is_some_and(|stored_address| !stored_address.is_empty() && *stored_address != self.advertise);
-        self.is_voter() && !is_outdated && known.is_some_and(|member| member.address == self.advertise)
+        self.is_voter() && !is_outdated && listed.is_some_and(|member| member.address == self.advertise)
     }
 
     /// Transfers leadership, stops the loops and closes the connections. The store closes when the last

@@ -416,7 +416,7 @@ async fn tokens_and_fingerprints_are_checked() {
 fn credentials(identity: &Identity, managers: Vec<String>) -> Credentials {
     Credentials {
         identity: watch::channel(identity.clone()).1,
-        own_manager: None,
+        local_manager: None,
         managers: watch::channel(managers.into()).1,
         clock: Clock::default(),
     }
@@ -433,7 +433,7 @@ fn hello() -> NodeStatus {
 fn open_session(identity: &Identity, managers: Vec<String>) -> SessionHandle {
     start_session(SessionConfig {
         credentials: credentials(identity, managers),
-        hello: hello(),
+        status: hello(),
     })
 }
 
@@ -521,7 +521,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
     // A manager without a session is marked as down after a while, which may have changed the peers.
     assert_eq!(complete.keeps_peers, complete.peers_digest == digest);
     let mut items = if complete.keeps_peers {
-        items.kept_peers()
+        items.cached_peers()
     } else {
         Assignments::default()
     };

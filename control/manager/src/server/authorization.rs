@@ -96,7 +96,7 @@ fn unauthenticated() -> Status {
 }
 
 struct Connection {
-    names: Arc<CertClaims>,
+    claims: Arc<CertClaims>,
     level: Access,
     token: CancellationToken,
 }
@@ -124,12 +124,12 @@ impl Authorizer {
         }
     }
 
-    pub(super) fn is_of_this_swarm(&self, names: &CertClaims) -> bool {
-        names.subject.cluster_id == self.cluster_id
+    pub(super) fn belongs_to_swarm(&self, claims: &CertClaims) -> bool {
+        claims.subject.cluster_id == self.cluster_id
     }
 
-    fn with_view<T>(&self, names: &CertClaims, check: impl FnOnce(&View<'_>) -> T) -> T {
-        let Subject { node_id, raft_id, .. } = &names.subject;
+    fn with_view<T>(&self, claims: &CertClaims, check: impl FnOnce(&View<'_>) -> T) -> T {
+        let Subject { node_id, raft_id, .. } = &claims.subject;
         let state = self.group.state().borrow().clone();
         let is_member = || {
             let membership = self.group.membership();
@@ -146,28 +146,28 @@ impl Authorizer {
     }
 
     /// Checks that the certificate's holder currently has `access`.
-    pub(super) fn admit(&self, names: &CertClaims, access: Access) -> Result<(), Denied> {
-        if !self.is_of_this_swarm(names) {
+    pub(super) fn admit(&self, claims: &CertClaims, access: Access) -> Result<(), Denied> {
+        if !self.belongs_to_swarm(claims) {
             return Err(Denied::Removed);
         }
-        self.with_view(names, |view| view.admit(names, access))
+        self.with_view(claims, |view| view.admit(claims, access))
     }
 
-    fn access_level(&self, names: &CertClaims) -> Option<Access> {
-        if !self.is_of_this_swarm(names) {
+    fn access_level(&self, claims: &CertClaims) -> Option<Access> {
+        if !self.belongs_to_swarm(claims) {
             return None;
         }
-        self.with_view(names, |view| view.highest_access(names))
+        self.with_view(claims, |view| view.highest_access(claims))
     }
 
     /// Tracks a connection, so that it is closed when its node loses access. Returns false if the node has no
     /// access at all.
-    pub(super) fn track_connection(&self, names: &Arc<CertClaims>, token: &CancellationToken) -> bool {
-        let Some(level) = self.access_level(names) else {
+    pub(super) fn track_connection(&self, claims: &Arc<CertClaims>, token: &CancellationToken) -> bool {
+        let Some(level) = self.access_level(claims) else {
             return false;
         };
         self.connections.lock().push(Connection {
-            names: names.clone(),
+            claims: claims.clone(),
             level,
             token: token.clone(),
         });
@@ -197,7 +197,7 @@ impl Authorizer {
             if connection.token.is_cancelled() {
                 return false;
             }
-            match self.access_level(&connection.names) {
+            match self.access_level(&connection.claims) {
                 // The level may have risen, if this manager's state has caught up with the certificate.
                 Some(level) if level >= connection.level => {
                     connection.level = level;
@@ -205,7 +205,7 @@ impl Authorizer {
                 }
                 _ => {}
             }
-            let node_id = &connection.names.subject.node_id;
+            let node_id = &connection.claims.subject.node_id;
             tracing::info!(node_id, "the node lost its access: closing a connection");
             let token = connection.token.clone();
             tokio::spawn(async move {
@@ -226,9 +226,9 @@ impl Authorizer {
 
     pub(super) fn has_max_connections(&self, node_id: &str) -> bool {
         let connections = self.connections.lock();
-        let open = connections
-            .iter()
-            .filter(|one| one.names.subject.node_id == node_id && !one.token.is_cancelled());
+        let open = connections.iter().filter(|connection| {
+            connection.claims.subject.node_id == node_id && !connection.token.is_cancelled()
+        });
         open.count() >= budget::MAX_CONNECTIONS
     }
 
@@ -250,7 +250,7 @@ impl Authorizer {
 
     /// Returns the caller's identity, or the reason why the call is denied.
     fn authorize(&self, access: Access, peer: Option<&Peer>) -> Result<Option<Caller>, Status> {
-        let Some(names) = peer.and_then(|peer| peer.names.clone()) else {
+        let Some(claims) = peer.and_then(|peer| peer.claims.clone()) else {
             return (access == Access::Anyone)
                 .then_some(None)
                 .ok_or_else(unauthenticated);
@@ -261,8 +261,8 @@ impl Authorizer {
             Access::Anyone => Access::LeavingNode,
             other => other,
         };
-        match self.admit(&names, access) {
-            Ok(()) => Ok(Some(Caller(names))),
+        match self.admit(&claims, access) {
+            Ok(()) => Ok(Some(Caller(claims))),
             Err(denied) => Err(Status::permission_denied(denied.to_string())),
         }
     }
@@ -270,17 +270,17 @@ impl Authorizer {
 
 /// Returns the layer that puts [`AuthorizationService`] in front of all services.
 pub(super) fn authorization_layer(
-    guard: Arc<Authorizer>,
+    authorizer: Arc<Authorizer>,
 ) -> impl Layer<Routes, Service = AuthorizationService<Routes>> + Clone {
     layer_fn(move |inner| AuthorizationService {
-        guard: guard.clone(),
+        authorizer: authorizer.clone(),
         inner,
     })
 }
 
 #[derive(Clone)]
 pub(super) struct AuthorizationService<S> {
-    guard: Arc<Authorizer>,
+    authorizer: Arc<Authorizer>,
     inner: S,
 }
 
@@ -299,7 +299,7 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        match self.guard.accept(&mut request) {
+        match self.authorizer.accept(&mut request) {
             Ok(call) => {
                 let uri = request.uri().clone();
                 let response = self.inner.call(request);

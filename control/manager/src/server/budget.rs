@@ -53,7 +53,7 @@ pub struct Budget {
     transfers: Arc<Semaphore>,
     /// The time at which all requests so far would have completed at the sustained rate (the "theoretical
     /// arrival time" of GCRA).
-    paid_at: Mutex<Instant>,
+    theoretical_arrival: Mutex<Instant>,
 }
 
 /// An open call. It counts against its node's budget until it is dropped.
@@ -69,7 +69,7 @@ impl Default for Budget {
             sessions: Arc::new(Semaphore::new(MAX_SESSIONS)),
             unary_calls: Arc::new(Semaphore::new(MAX_UNARY_CALLS)),
             transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
-            paid_at: Mutex::new(Instant::now()),
+            theoretical_arrival: Mutex::new(Instant::now()),
         }
     }
 }
@@ -98,11 +98,12 @@ impl Budget {
         if bytes == 0 {
             return;
         }
-        let mut paid_at = self.paid_at.lock().await;
-        if *paid_at > Instant::now() + BURST {
-            sleep_until(*paid_at - BURST).await;
+        let mut theoretical_arrival = self.theoretical_arrival.lock().await;
+        if *theoretical_arrival > Instant::now() + BURST {
+            sleep_until(*theoretical_arrival - BURST).await;
         }
-        *paid_at = Instant::now().max(*paid_at) + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
+        *theoretical_arrival = Instant::now().max(*theoretical_arrival)
+            + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
     }
 }
 

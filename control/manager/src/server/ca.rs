@@ -106,10 +106,10 @@ impl Ca for ServerState {
             return self.issue_response(&key_request, &node_id, raft_id);
         }
         let state = self.group.state().borrow().clone();
-        let (awaited_id, awaited_as) = awaited_node(&state, &request.token).unzip();
+        let (awaited_id, imported_role) = awaited_node(&state, &request.token).unzip();
         let node_id = awaited_id.unwrap_or(node_id);
         let TokenGrant { role, join_token } =
-            self.check_token(&cluster, &caller, &request.token, awaited_as)?;
+            self.check_token(&cluster, &caller, &request.token, imported_role)?;
         let node = Node {
             id: node_id.clone(),
             spec: NodeSpec {
@@ -132,7 +132,7 @@ impl Ca for ServerState {
             trust_digest: root_ca::digest(&cluster.root_ca_cert),
             issuer_digest: root_ca::digest(root_ca::signing(&cluster)),
             join_token,
-            imported_role: awaited_as.map(i32::from),
+            imported_role: imported_role.map(i32::from),
             ..Default::default()
         };
         let applied = self
@@ -145,20 +145,21 @@ impl Ca for ServerState {
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
-        let Caller(names) = caller.ok_or_else(|| Status::unauthenticated("nobody asks for a certificate"))?;
+        let Caller(claims) =
+            caller.ok_or_else(|| Status::unauthenticated("nobody asks for a certificate"))?;
         let key_request = SigningRequest::from_pem(&request.get_ref().csr_pem).map_err(signing_status)?;
         // Catch up first, so that the certificate does not carry an outdated role.
         self.proposer.barrier().await.map_err(proposal_status)?;
         let state = self.group.state().borrow().clone();
         let cluster = state.cluster.as_ref().ok_or_else(unknown_swarm)?;
         let root_pem = root_ca::trusted(cluster);
-        let node_id = &names.subject.node_id;
+        let node_id = &claims.subject.node_id;
         let cert_pem = self.sign(&state, &key_request, node_id)?;
         let report = ReportNode {
             id: node_id.clone(),
             renewed: Some(RenewedKeys {
                 key: key_request.key_digest(),
-                previous_key: names.key.clone(),
+                previous_key: claims.key.clone(),
             }),
             trust_digest: Some(root_ca::digest(&root_pem)),
             issuer_digest: Some(root_ca::digest(root_ca::signing(cluster))),

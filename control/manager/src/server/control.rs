@@ -90,7 +90,7 @@ impl Control for ServerState {
         let raft_id = caller(&request)?.raft_id;
         let hashes = request.into_inner().hashes;
         let differs_at = if self.group.is_leader() {
-            self.lead.audit.handle_hashes(raft_id, hashes)
+            self.leader_runner.audit.handle_hashes(raft_id, hashes)
         } else {
             None
         };
@@ -157,7 +157,7 @@ impl Control for ServerState {
             state
                 .volumes
                 .get(&marker.id)
-                .is_some_and(|known| known.name == marker.name)
+                .is_some_and(|volume| volume.name == marker.name)
         });
         report
             .statuses

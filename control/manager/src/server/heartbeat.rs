@@ -23,7 +23,7 @@ pub async fn serve_heartbeats(server: Arc<ServerState>, accepted: mpsc::Receiver
     let serving = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .layer(authorization_layer(server.guard.clone()))
+        .layer(authorization_layer(server.authorizer.clone()))
         .add_service(RaftServer::from_arc(server))
         .serve_with_incoming(incoming);
     if let Err(error) = serving.await {
@@ -34,7 +34,7 @@ pub async fn serve_heartbeats(server: Arc<ServerState>, accepted: mpsc::Receiver
 /// Moves the socket from the runtime that accepted it to this thread's runtime.
 fn reregister(mut stream: Stream) -> io::Result<Stream> {
     let socket = stream.get_mut().get_mut().0;
-    let same = std::net::TcpStream::from(socket.as_fd().try_clone_to_owned()?);
-    *socket = TcpStream::from_std(same)?;
+    let duplicate = std::net::TcpStream::from(socket.as_fd().try_clone_to_owned()?);
+    *socket = TcpStream::from_std(duplicate)?;
     Ok(stream)
 }

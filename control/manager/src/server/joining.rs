@@ -25,17 +25,17 @@ impl ServerState {
         cluster: &Cluster,
         caller: &Extensions,
         text: &str,
-        awaited_as: Option<Role>,
+        imported_role: Option<Role>,
     ) -> Result<TokenGrant, Status> {
-        let awaited = awaited_as.map(|role| TokenGrant {
+        let awaited = imported_role.map(|role| TokenGrant {
             role,
             join_token: String::new(),
         });
-        let invitation = awaited
+        let grant = awaited
             .or_else(|| validate_token(cluster, text, self.group.clock().now()))
             .ok_or_else(|| Status::invalid_argument(token::InvalidToken.to_string()))?;
-        let name = match invitation.join_token.as_str() {
-            "" => role_name(invitation.role),
+        let name = match grant.join_token.as_str() {
+            "" => role_name(grant.role),
             id => id,
         };
         let counted = self.admission.admit_join(caller, name);
@@ -45,7 +45,7 @@ impl ServerState {
                 "too many nodes have joined from this address or with this token: try again in {seconds} s"
             ))
         })?;
-        Ok(invitation)
+        Ok(grant)
     }
 
     /// Returns the id and Raft id of a node that was created for this key but never received the response. The node's retry does not consume the token again. A node imported from Docker Swarm has an id other than `node_id`.

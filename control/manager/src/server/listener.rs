@@ -152,7 +152,7 @@ async fn serve_nodes(
     Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(SESSION_TIMEOUT))
-        .layer(authorization_layer(server_state.guard.clone()))
+        .layer(authorization_layer(server_state.authorizer.clone()))
         .add_service(service!(RaftServer))
         .add_service(service!(ControlServer))
         .add_service(service!(CaServer))
@@ -168,7 +168,7 @@ async fn serve_unauthenticated(
     server_state: Arc<ServerState>,
     incoming: mpsc::Receiver<io::Result<LimitedStream<Stream>>>,
 ) -> Result<(), tonic::transport::Error> {
-    let guard = authorization_layer(server_state.guard.clone());
+    let guard = authorization_layer(server_state.authorizer.clone());
     let authority = CaServer::from_arc(server_state).max_decoding_message_size(UNAUTHENTICATED_MAX_MESSAGE);
     let refuse = || async {
         let status = Status::unauthenticated("this call needs a node certificate");
@@ -262,31 +262,31 @@ async fn handshake(
     set_user_timeout(&stream, KEEPALIVE_TIMEOUT)?;
     let source = stream.peer_addr()?.ip().to_canonical();
     let stream = acceptor.accept(stream).await?;
-    let names = tls::peer_names(stream.get_ref().1.peer_certificates()).map(Arc::new);
+    let claims = tls::peer_claims(stream.get_ref().1.peer_certificates()).map(Arc::new);
     let peer = Peer {
-        names: names.clone(),
+        claims: claims.clone(),
         source: Some(source),
     };
     let stream = Closable::new(stream, token.clone(), peer);
-    let is_taken = match names {
+    let is_dispatched = match claims {
         None => servers
             .unauthenticated
             .send(Ok(LimitedStream::new(stream, slot)))
             .await
             .is_ok(),
-        Some(names) => {
-            let node_id = &names.subject.node_id;
-            if server_state.guard.has_max_connections(node_id) {
+        Some(claims) => {
+            let node_id = &claims.subject.node_id;
+            if server_state.authorizer.has_max_connections(node_id) {
                 return Err(io::Error::other(format!(
                     "node {node_id} has too many connections"
                 )));
             }
-            if !server_state.guard.track_connection(&names, token) {
+            if !server_state.authorizer.track_connection(&claims, token) {
                 tracing::info!(
                     node_id,
                     "refused a connection of a node that is none of the swarm"
                 );
-                if !server_state.guard.is_of_this_swarm(&names) {
+                if !server_state.authorizer.belongs_to_swarm(&claims) {
                     return Ok(());
                 }
                 // Keep the connection briefly, so that any call gets the reason for the refusal. It occupies
@@ -303,10 +303,10 @@ async fn handshake(
                 };
             }
             server_state.admission.mark_authenticated(&slot, node_id);
-            servers.dispatch(stream, names.subject.raft_id != 0).await
+            servers.dispatch(stream, claims.subject.raft_id != 0).await
         }
     };
-    if !is_taken {
+    if !is_dispatched {
         tracing::debug!("a connection came while the server stopped");
     }
     Ok(())

@@ -25,12 +25,12 @@ impl Logs for ServerState {
         request: Request<ForwardLogRequest>,
     ) -> Result<Response<ForwardResponse>, Status> {
         let ForwardLogRequest { node_id, request } = request.into_inner();
-        let order = request.unwrap_or_default();
-        let ordered = self
-            .lead
+        let log_request = request.unwrap_or_default();
+        let forwarded = self
+            .leader_runner
             .dispatcher
-            .forward_request(&node_id, ManagerMessage::Log(order));
-        Ok(Response::new(ordered.await))
+            .forward_request(&node_id, ManagerMessage::Log(log_request));
+        Ok(Response::new(forwarded.await))
     }
 
     type PublishStream = Pin<Box<dyn Stream<Item = Result<(), Status>> + Send>>;

@@ -40,7 +40,7 @@ impl Membership for ServerState {
         let node_id = caller(&request)?.node_id;
         let address = request.into_inner().manager_address;
         let address = Some(address.as_str()).filter(|address| !address.is_empty());
-        let joining = self.lead.joins.join(&node_id, address).await;
+        let joining = self.leader_runner.joins.join(&node_id, address).await;
         reply(joining.map(|joining| MembershipResponse {
             done: joining == JoinStatus::Voter,
             refused: None,
@@ -52,9 +52,9 @@ impl Membership for ServerState {
         let node_id = caller(&request)?.node_id;
         let source = source(&request);
         // A leave from a cloned disk must not remove the node that it was cloned from.
-        if let Err(copied) = self.lead.dispatcher.check_source(&node_id, source) {
-            return Err(Status::already_exists(copied.to_string()));
+        if let Err(duplicate) = self.leader_runner.dispatcher.check_source(&node_id, source) {
+            return Err(Status::already_exists(duplicate.to_string()));
         }
-        reply(self.lead.members.leave(&node_id).await.map(|()| done()))
+        reply(self.leader_runner.members.leave(&node_id).await.map(|()| done()))
     }
 }

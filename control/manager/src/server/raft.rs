@@ -27,22 +27,22 @@ fn check_sender(caller: &Subject, raft_id: u64) -> Result<(), Status> {
     if caller.raft_id == raft_id {
         return Ok(());
     }
-    let own = caller.raft_id;
+    let caller_id = caller.raft_id;
     let node_id = &caller.node_id;
     Err(Status::invalid_argument(format!(
-        "the request speaks as Raft member {raft_id}, but node {node_id} is member {own}"
+        "the request speaks as Raft member {raft_id}, but node {node_id} is member {caller_id}"
     )))
 }
 
 impl ServerState {
     /// Checks that the request is addressed to this member. A manager that was offline may still use an earlier Raft id of this node. This node no longer has the log of that id, so its response must not be counted for the old id.
     fn check_recipient(&self, to: u64) -> Result<(), Status> {
-        let own = self.group.raft_id();
-        if to == own {
+        let local_id = self.group.raft_id();
+        if to == local_id {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "the request is for Raft member {to}, but this node is member {own} now"
+            "the request is for Raft member {to}, but this node is member {local_id} now"
         )))
     }
 }
@@ -74,7 +74,7 @@ impl Raft for ServerState {
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<InstallSnapshotResponse>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
-        let Caller(names) = caller.ok_or_else(|| Status::unauthenticated("nobody sends this snapshot"))?;
+        let Caller(claims) = caller.ok_or_else(|| Status::unauthenticated("nobody sends this snapshot"))?;
         let mut chunks = request.into_inner();
         let first = chunks
             .message()
@@ -83,9 +83,9 @@ impl Raft for ServerState {
         let (Some(vote), Some(meta)) = (first.vote, first.meta) else {
             return Err(Status::invalid_argument("a snapshot stream without head"));
         };
-        check_sender(&names.subject, vote.leader)?;
+        check_sender(&claims.subject, vote.leader)?;
         self.check_recipient(first.to)?;
-        tracing::info!(from = names.subject.node_id, "receiving a snapshot");
+        tracing::info!(from = claims.subject.node_id, "receiving a snapshot");
         let mut data = first.data;
         while let Some(chunk) = chunks.message().await? {
             if data.len() + chunk.data.len() > MAX_SNAPSHOT_SIZE {
@@ -97,8 +97,8 @@ impl Raft for ServerState {
         let vote = Vote::from(vote);
         admit_snapshot(&self.group, vote, meta.last_log_id, &data).await?;
         // Check access again, because the transfer may have taken a long time.
-        self.guard
-            .admit(&names, Access::Member)
+        self.authorizer
+            .admit(&claims, Access::Member)
             .map_err(|denied| Status::permission_denied(denied.to_string()))?;
         let reply = handlers::install_snapshot(&self.group, vote, meta, data).await?;
         Ok(Response::new(reply))

@@ -31,12 +31,12 @@ impl ReverseTunnel for ServerState {
         request: Request<ForwardTunnelRequest>,
     ) -> Result<Response<ForwardResponse>, Status> {
         let ForwardTunnelRequest { node_id, request } = request.into_inner();
-        let order = request.unwrap_or_default();
-        let ordered = self
-            .lead
+        let tunnel_request = request.unwrap_or_default();
+        let forwarded = self
+            .leader_runner
             .dispatcher
-            .forward_request(&node_id, ManagerMessage::Tunnel(order));
-        Ok(Response::new(ordered.await))
+            .forward_request(&node_id, ManagerMessage::Tunnel(tunnel_request));
+        Ok(Response::new(forwarded.await))
     }
 
     type OpenStream = Pin<Box<dyn Stream<Item = Result<TunnelChunk, Status>> + Send>>;
@@ -87,11 +87,11 @@ impl ReverseTunnel for ServerState {
             .filter(|(from, _)| **from == node_id);
         let (_, to) =
             ends.ok_or_else(|| Status::not_found("this node is not the source of such a move or copy"))?;
-        let order = TunnelRequest {
+        let tunnel_request = TunnelRequest {
             move_id,
             ..TunnelRequest::default()
         };
-        let target = self.node_requests.open(to, order).await;
+        let target = self.node_requests.open(to, tunnel_request).await;
         let target = target.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut target = target.ok_or_else(|| Status::unavailable("the target does not answer"))?;
         let (sender, responses) = mpsc::channel(CHUNK_QUEUE_SIZE);

@@ -18,7 +18,7 @@ use crate::rpc::wire::*;
 use crate::rpc::{chunking, contents};
 
 /// The cost of a `NodeStatus` against the node's budget, in bytes. A status becomes a log entry, and may change the assignments of all nodes.
-const HELLO_COST: usize = 64 << 10;
+const STATUS_COST: usize = 64 << 10;
 
 /// Reads the node's next message. Its encoded size is already charged, so this adds the cost of handling it.
 async fn receive(
@@ -28,7 +28,7 @@ async fn receive(
     while let Some(message) = messages.message().await? {
         let Some(payload) = message.message else { continue };
         let cost = match &payload {
-            AgentMessage::Status(_) => HELLO_COST,
+            AgentMessage::Status(_) => STATUS_COST,
             AgentMessage::Report(report) => report.decoded_overhead(),
             AgentMessage::Heartbeat(_) | AgentMessage::Applied(_) => 0,
         };
@@ -38,8 +38,10 @@ async fn receive(
     Ok(None)
 }
 
-fn wrap_message(word: ManagerMessage) -> ManagerToNode {
-    ManagerToNode { message: Some(word) }
+fn wrap_message(message: ManagerMessage) -> ManagerToNode {
+    ManagerToNode {
+        message: Some(message),
+    }
 }
 
 impl ServerState {
@@ -69,34 +71,35 @@ impl Dispatcher for ServerState {
         let source = source(&request);
         let mut messages = request.into_inner();
         let first = first_message(&mut messages, "a session begins with NodeStatus").await?;
-        let Some(AgentMessage::Status(mut hello)) = first.message else {
+        let Some(AgentMessage::Status(mut node_status)) = first.message else {
             return Err(Status::invalid_argument("a session begins with NodeStatus"));
         };
-        feature_level::check_node_version(&self.group.state().borrow(), hello.newest_level)
+        feature_level::check_node_version(&self.group.state().borrow(), node_status.newest_level)
             .map_err(|refused| Status::failed_precondition(refused.message))?;
-        let budget = self.guard.budget(&node_id);
+        let budget = self.authorizer.budget(&node_id);
         // A redirect is cheap, and nodes ask for many during an election.
-        if self.lead.dispatcher.leader_since().is_some() {
-            budget.spend(HELLO_COST).await;
+        if self.leader_runner.dispatcher.leader_since().is_some() {
+            budget.spend(STATUS_COST).await;
         }
-        if let Some(seen) = &hello.seen {
-            check_node_index(&self.proposer, &node_id, seen).await;
+        if let Some(proof) = &node_status.seen {
+            check_node_index(&self.proposer, &node_id, proof).await;
         }
-        let held = hello.cached.take().unwrap_or_default();
-        let opened = self.lead.dispatcher.open(&node_id, source, hello);
-        let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
+        let cached = node_status.cached.take().unwrap_or_default();
+        let opened = self.leader_runner.dispatcher.open(&node_id, source, node_status);
+        let opened = opened.map_err(|duplicate| Status::already_exists(duplicate.to_string()))?;
         let Some(mut session) = opened else {
             let redirect = ManagerMessage::Redirect(self.redirect());
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok(wrap_message(
                 redirect,
             ))))));
         };
-        let lead = self.lead.clone();
+        let leader_runner = self.leader_runner.clone();
         let id = session.id;
         tokio::spawn(async move {
-            if let Some(hello) = session.pending_status {
-                lead.dispatcher
-                    .handle_message(&node_id, id, AgentMessage::Status(hello))
+            if let Some(node_status) = session.pending_status {
+                leader_runner
+                    .dispatcher
+                    .handle_message(&node_id, id, AgentMessage::Status(node_status))
                     .await;
             }
             // This loop ends when the node's stream ends, or when the leader drops the session.
@@ -106,7 +109,12 @@ impl Dispatcher for ServerState {
                 .await
             {
                 match next {
-                    Ok(Some(message)) => lead.dispatcher.handle_message(&node_id, id, message).await,
+                    Ok(Some(message)) => {
+                        leader_runner
+                            .dispatcher
+                            .handle_message(&node_id, id, message)
+                            .await
+                    }
                     Ok(None) => break,
                     Err(status) => {
                         tracing::info!(node_id, error = status.message(), "a node's session failed");
@@ -114,19 +122,19 @@ impl Dispatcher for ServerState {
                     }
                 }
             }
-            lead.dispatcher.close(&node_id, id);
+            leader_runner.dispatcher.close(&node_id, id);
         });
         // The welcome must come first.
         let welcome = tokio_stream::iter(session.messages.recv().await);
-        let in_parts = move |message| {
+        let split = move |message| {
             tokio_stream::iter(
-                contents::split(message, &held)
+                contents::split(message, &cached)
                     .into_iter()
                     .flat_map(chunking::split),
             )
         };
-        let parts = futures_util::StreamExt::flat_map(ReceiverStream::new(session.messages), in_parts);
-        let later = parts.merge(ReceiverStream::new(session.requests));
+        let chunks = futures_util::StreamExt::flat_map(ReceiverStream::new(session.messages), split);
+        let later = chunks.merge(ReceiverStream::new(session.requests));
         let responses = welcome.chain(later).map(|message| Ok(wrap_message(message)));
         Ok(Response::new(Box::pin(responses)))
     }

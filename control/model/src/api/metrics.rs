@@ -23,14 +23,14 @@ pub struct MetricsConfig {
 }
 
 impl From<MetricsAssignment> for MetricsConfig {
-    fn from(item: MetricsAssignment) -> Self {
+    fn from(assignment: MetricsAssignment) -> Self {
         Self {
-            allowed: item
+            allowed: assignment
                 .allowed
                 .iter()
                 .map(|network| network.net().to_string())
                 .collect(),
-            listen: Some(item.listen),
+            listen: Some(assignment.listen),
         }
     }
 }

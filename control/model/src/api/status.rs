@@ -44,9 +44,9 @@ pub struct Count {
 }
 
 impl Count {
-    pub fn tally<T>(all: impl IntoIterator<Item = T>, is_good: impl Fn(T) -> bool) -> Count {
-        all.into_iter().fold(Count::default(), |count, one| Count {
-            good: count.good + u64::from(is_good(one)),
+    pub fn tally<T>(items: impl IntoIterator<Item = T>, is_good: impl Fn(T) -> bool) -> Count {
+        items.into_iter().fold(Count::default(), |count, item| Count {
+            good: count.good + u64::from(is_good(item)),
             all: count.all + 1,
         })
     }

@@ -43,9 +43,11 @@ impl EncodedChanges {
     /// absent.
     pub fn add(&mut self, old: Option<&EncodedAssignment>, new: Option<&EncodedAssignment>) {
         match (old, new) {
-            (_, Some(item)) if old != new => self.put.extend_from_slice(&item.0),
-            (Some(item), None) => {
-                let (tag, key) = item.tag_and_key().expect("an encoded item is an entry of a map");
+            (_, Some(assignment)) if old != new => self.put.extend_from_slice(&assignment.0),
+            (Some(assignment), None) => {
+                let (tag, key) = assignment
+                    .tag_and_key()
+                    .expect("an encoded item is an entry of a map");
                 encode_key(tag, WireType::LengthDelimited, &mut self.removed);
                 encode_varint(key.len() as u64, &mut self.removed);
                 self.removed.extend_from_slice(key);

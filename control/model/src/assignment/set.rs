@@ -54,7 +54,7 @@ pub enum AssignmentsKind {
 
 /// An assignment of any kind.
 pub trait Assignment {
-    fn insert_into(self, items: &mut Assignments);
+    fn insert_into(self, assignments: &mut Assignments);
 }
 
 /// Defines [`Assignments`] from a list of kinds. Each line gives the field's name, the assignment type, the
@@ -199,7 +199,7 @@ impl AssignmentChanges {
     pub fn is_empty(&self) -> bool {
         self.fields()
             .iter()
-            .all(|(_, items, more)| items.is_none() && more.is_empty())
+            .all(|(_, assignments, encoded)| assignments.is_none() && encoded.is_empty())
     }
 
     /// Returns the tag, the set and the pre-encoded bytes of both fields. An empty set is returned as `None`,
@@ -209,22 +209,28 @@ impl AssignmentChanges {
             (1, &self.put, &self.encoded.put),
             (2, &self.removed, &self.encoded.removed),
         ]
-        .map(|(tag, items, more)| (tag, (!items.is_empty()).then_some(items), &more[..]))
+        .map(|(tag, assignments, encoded)| {
+            (
+                tag,
+                (!assignments.is_empty()).then_some(assignments),
+                &encoded[..],
+            )
+        })
     }
 }
 
 impl Message for AssignmentChanges {
     fn encode_raw(&self, buf: &mut impl BufMut) {
-        for (tag, items, more) in self.fields() {
+        for (tag, assignments, encoded) in self.fields() {
             encoding::encode_key(tag, WireType::LengthDelimited, buf);
             encoding::encode_varint(
-                (items.map_or(0, Assignments::encoded_len) + more.len()) as u64,
+                (assignments.map_or(0, Assignments::encoded_len) + encoded.len()) as u64,
                 buf,
             );
-            if let Some(items) = items {
-                items.encode_raw(buf);
+            if let Some(assignments) = assignments {
+                assignments.encode_raw(buf);
             }
-            buf.put_slice(more);
+            buf.put_slice(encoded);
         }
     }
 
@@ -243,8 +249,8 @@ impl Message for AssignmentChanges {
     }
 
     fn encoded_len(&self) -> usize {
-        let lengths = self.fields().map(|(tag, items, more)| {
-            let len = items.map_or(0, Assignments::encoded_len) + more.len();
+        let lengths = self.fields().map(|(tag, assignments, encoded)| {
+            let len = assignments.map_or(0, Assignments::encoded_len) + encoded.len();
             encoding::key_len(tag) + encoding::encoded_len_varint(len as u64) + len
         });
         lengths.iter().sum()
@@ -257,27 +263,27 @@ impl Message for AssignmentChanges {
 
 impl EncodedAssignment {
     /// Encodes an assignment. Must not be used for [`SwarmAssignment`], which is not stored in a map.
-    pub fn new(item: impl Assignment) -> EncodedAssignment {
-        EncodedAssignment(Assignments::single(item).encode_to_vec().into())
+    pub fn new(assignment: impl Assignment) -> EncodedAssignment {
+        EncodedAssignment(Assignments::single(assignment).encode_to_vec().into())
     }
 }
 
 impl Assignment for SwarmAssignment {
-    fn insert_into(self, items: &mut Assignments) {
-        items.swarm = Some(self);
+    fn insert_into(self, assignments: &mut Assignments) {
+        assignments.swarm = Some(self);
     }
 }
 
 impl Assignments {
     /// Creates a set with a single assignment.
-    pub fn single(item: impl Assignment) -> Assignments {
-        let mut items = Assignments::default();
-        items.put(item);
-        items
+    pub fn single(assignment: impl Assignment) -> Assignments {
+        let mut assignments = Assignments::default();
+        assignments.put(assignment);
+        assignments
     }
 
     /// Returns a set with only the peers, without their WireGuard keys.
-    pub fn kept_peers(&self) -> Assignments {
+    pub fn cached_peers(&self) -> Assignments {
         let mut peers = self.peers.clone();
         peers.values_mut().for_each(|peer| peer.tunnel_keys.clear());
         Assignments {
@@ -287,23 +293,23 @@ impl Assignments {
     }
 
     /// Inserts an assignment, replacing any with the same key.
-    pub fn put(&mut self, item: impl Assignment) {
-        item.insert_into(self);
+    pub fn put(&mut self, assignment: impl Assignment) {
+        assignment.insert_into(self);
     }
 }
 
 impl FromIterator<Assignments> for Assignments {
-    fn from_iter<T: IntoIterator<Item = Assignments>>(parts: T) -> Assignments {
-        let mut items = Assignments::default();
-        items.extend(parts);
-        items
+    fn from_iter<T: IntoIterator<Item = Assignments>>(sets: T) -> Assignments {
+        let mut assignments = Assignments::default();
+        assignments.extend(sets);
+        assignments
     }
 }
 
 fn filter_entries<T: Clone>(
-    items: &BTreeMap<String, T>,
+    entries: &BTreeMap<String, T>,
     predicate: impl Fn(&String, &T) -> bool,
 ) -> BTreeMap<String, T> {
-    let chosen = items.iter().filter(|(key, item)| predicate(key, item));
-    chosen.map(|(key, item)| (key.clone(), item.clone())).collect()
+    let chosen = entries.iter().filter(|(key, value)| predicate(key, value));
+    chosen.map(|(key, value)| (key.clone(), value.clone())).collect()
 }

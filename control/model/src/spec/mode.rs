@@ -107,9 +107,9 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
 }
 
 pub fn serialize<S: Serializer>(mode: &Option<ServiceMode>, serializer: S) -> Result<S::Ok, S::Error> {
-    let one = ReplicatedMode { replicas: Some(1) };
+    let default_replicas = ReplicatedMode { replicas: Some(1) };
     let output = match mode {
-        None => ModeOutput::Replicated(&one),
+        None => ModeOutput::Replicated(&default_replicas),
         Some(ServiceMode::Replicated(mode)) => ModeOutput::Replicated(mode),
         Some(ServiceMode::Global(mode)) => ModeOutput::Global(mode),
         Some(ServiceMode::ReplicatedJob(job)) => ModeOutput::ReplicatedJob(job),

@@ -31,17 +31,17 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) 
         return Err(refuse(Code::PermissionDenied, message));
     }
     let sources = routed_sources::check(state, c.sources.as_ref())?;
-    let mut book = AddressAllocator::new(state, at.now);
+    let mut allocator = AddressAllocator::new(state, at.now);
     let mut addresses = Vec::new();
     let requests = Family::ALL.into_iter().zip([&c.address, &c.address_v6]);
     // On a node-local network, the node's Engine allocates the address and handles `--ip`.
     for (family, requested) in requests.filter(|_| !network.spec.is_node_local()) {
         if !requested.is_empty() {
-            addresses.push(allocate_requested(&mut book, &network, family, requested)?);
+            addresses.push(allocate_requested(&mut allocator, &network, family, requested)?);
         } else if ipam::subnets_of(&network, family).next().is_some() {
-            let free = book.allocate_one(&network, family);
-            let none = || failed_precondition("could not find an available IP");
-            addresses.push(free.ok_or_else(none)?);
+            let free = allocator.allocate_one(&network, family);
+            let exhausted = || failed_precondition("could not find an available IP");
+            addresses.push(free.ok_or_else(exhausted)?);
         }
     }
     let address = addresses.first().copied();
@@ -68,7 +68,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) 
 }
 
 fn allocate_requested(
-    book: &mut AddressAllocator,
+    allocator: &mut AddressAllocator,
     network: &Network,
     family: Family,
     text: &str,
@@ -80,7 +80,8 @@ fn allocate_requested(
         let kind = if family == Family::V4 { "IPv4" } else { "IPv6" };
         invalid(format!("invalid {kind} address: {text}"))
     })?;
-    book.allocate_requested(network, address)
+    allocator
+        .allocate_requested(network, address)
         .map_err(|reason| match reason {
             Unavailable::Outside => invalid(format!(
                 "no configured subnet of network {name} contains the address {address}"

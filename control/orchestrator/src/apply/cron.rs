@@ -128,13 +128,13 @@ pub(super) fn sync_status(
     service: &mut Service,
 ) {
     let swarm = swarm_labels(state);
-    let now = raw_schedule(&swarm, &service.spec.labels);
+    let current = raw_schedule(&swarm, &service.spec.labels);
     match &mut service.cron {
-        _ if now.is_none() => {
+        _ if current.is_none() => {
             service.cron = None;
             service.job = service.job.filter(|_| is_job(&service.spec));
         }
-        Some(_) if before == now => {}
+        Some(_) if before == current => {}
         // The schedule has changed. If the new schedule has times in the past, they must not count as missed.
         Some(cron) => cron.last_handled = cron.last_handled.max(at.now),
         None => {

@@ -15,12 +15,12 @@ pub fn raise(state: &mut ClusterState, at: ApplyContext, c: &RaiseLevel) -> Appl
     if c.level <= state.level() {
         return Ok(Applied::default());
     }
-    let behind = feature_level::outdated_nodes(state, c.level);
-    if !behind.is_empty() {
+    let outdated = feature_level::outdated_nodes(state, c.level);
+    if !outdated.is_empty() {
         return Err(failed_precondition(format!(
             "feature level {} needs a newer version of Skep on: {}",
             c.level,
-            behind.join(", ")
+            outdated.join(", ")
         )));
     }
     if let Some(cluster) = &mut state.cluster {

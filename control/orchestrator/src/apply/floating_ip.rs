@@ -82,8 +82,8 @@ fn has_address(node: &Node, address: IpAddr) -> bool {
 
 pub fn remove(state: &mut ClusterState, c: &RemoveFloatingIp) -> ApplyResult {
     let address = find(state, &c.id)?;
-    let behind = ServiceIndex::new(state);
-    let users: Vec<&str> = behind
+    let services = ServiceIndex::new(state);
+    let users: Vec<&str> = services
         .dedicated_services(&address)
         .iter()
         .map(|s| s.spec.name.as_str())

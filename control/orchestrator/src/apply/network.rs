@@ -34,7 +34,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNetwork) -> 
     let (ipam, vni) = if c.spec.is_node_local() {
         (Vec::new(), 0)
     } else {
-        state.subnet_cache = ipam::taken(state);
+        state.subnet_cache = ipam::ranges_to_avoid(state);
         (
             allocate_subnets(state, at, &c.spec)?,
             allocate_vni(state, &c.spec)?,
@@ -119,10 +119,10 @@ fn allocate_subnets(
         } else {
             requested
         };
-        let several = requested.len() > 1;
+        let has_several = requested.len() > 1;
         for config in requested {
             let subnet = if config.subnet.is_empty() {
-                next_subnet(state, at, family, several)?
+                next_subnet(state, at, family, has_several)?
             } else {
                 requested_subnet(state, config, &taken)?
             };
@@ -145,9 +145,9 @@ fn next_subnet(
     state: &ClusterState,
     at: ApplyContext,
     family: Family,
-    several: bool,
+    has_several: bool,
 ) -> Result<IpNet, Rejection> {
-    if several {
+    if has_several {
         return Err(invalid("a network with several subnets must name each of them"));
     }
     ipam::next_subnet(state, at.now, family).ok_or_else(|| {
@@ -172,12 +172,12 @@ fn requested_subnet(
         Err(_) => return Err(invalid(format!("invalid subnet {}: not a CIDR", config.subnet))),
     };
     let others = ipam::subnets(state);
-    let own = taken
+    let same_network = taken
         .iter()
         .filter_map(|c| Some((c.subnet.parse().ok()?, "itself")));
     if let Some((other, name)) = others
         .into_iter()
-        .chain(own)
+        .chain(same_network)
         .find(|(o, _)| ipam::overlap(o, &subnet))
     {
         return Err(invalid(format!(
@@ -263,7 +263,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNetwork) -> 
         .tasks
         .by(By::Network, &c.id)
         .filter(|task| !is_gateway_task(task))
-        .find(|t| is_wanted(t) && !has_ended(t));
+        .find(|t| should_run(t) && !has_ended(t));
     if let Some(task) = user {
         return Err(in_use(&c.id, "task", &task.id));
     }

@@ -181,13 +181,13 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     }
     let mut node = Node::clone(record);
     node.has_left |= c.is_leaving;
-    if let Some(previous) = c.state.and_then(|s| NodeState::try_from(s).ok()) {
-        if previous != node.state() {
-            node.down_since = if previous == NodeState::Down { at.now } else { 0 };
+    if let Some(new_state) = c.state.and_then(|s| NodeState::try_from(s).ok()) {
+        if new_state != node.state() {
+            node.down_since = if new_state == NodeState::Down { at.now } else { 0 };
         }
-        node.state = previous as i32;
+        node.state = new_state as i32;
         // A node becomes ready only by opening a session with a manager.
-        node.had_session |= previous == NodeState::Ready;
+        node.had_session |= new_state == NodeState::Ready;
         node.imported_role = node.imported_role.filter(|_| !node.had_session);
     }
     if let Some(description) = &c.description {
@@ -227,13 +227,13 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
         node.max_level = newest;
     }
     let had_session = node.had_session;
-    let is_back = record.state() != NodeState::Ready && node.state() == NodeState::Ready;
+    let has_returned = record.state() != NodeState::Ready && node.state() == NodeState::Ready;
     if node != **record {
         at.touch(&mut node.meta);
         *record = Arc::new(node);
         super::feature_level::track_next_level(state, at);
     }
-    if is_back {
+    if has_returned {
         // A returning node stops all containers that are no longer assigned to it, so their addresses will
         // soon be free.
         state.quarantined.shorten(&c.id, at.now + QUARANTINE_PERIOD);
@@ -285,7 +285,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> App
         super::attachment::free(
             state,
             &attachment,
-            &Quarantine::held(&c.id, at.now + QUARANTINE_PERIOD),
+            &Quarantine::reserved(&c.id, at.now + QUARANTINE_PERIOD),
         );
     }
     super::feature_level::track_next_level(state, at);

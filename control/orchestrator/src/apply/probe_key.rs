@@ -31,10 +31,10 @@ pub fn rotate(state: &mut ClusterState, at: ApplyContext, c: &RotateProbeKey) ->
     let cluster = cluster.ok_or_else(|| failed_precondition("the probe keys have changed meanwhile"))?;
     let cluster = Arc::make_mut(cluster);
     let change = cluster.probe_key_rotation.take();
-    let is_taken_over = change.as_ref().is_some_and(|change| change.is_new_key_active);
+    let is_new_key_active = change.as_ref().is_some_and(|change| change.is_new_key_active);
     cluster.probe_key_rotation = match change {
         // No node signs with the old key any more.
-        Some(_) if is_taken_over => None,
+        Some(_) if is_new_key_active => None,
         // No node signs with the new key yet. A node that has left in the meantime may know the new key, so
         // that key is replaced too.
         _ if cluster.is_probe_key_exposed => {

@@ -16,9 +16,9 @@ use crate::state::ClusterState;
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreatePayload) -> ApplyResult {
     let kind = c.kind();
     let name = &c.spec.name;
-    let of_kind = state.payloads(kind);
+    let existing = state.payloads(kind);
     let is_taken = |p: &Arc<Payload>| p.spec.name.eq_ignore_ascii_case(name);
-    if of_kind.contains_key(&c.id) || of_kind.values().any(is_taken) {
+    if existing.contains_key(&c.id) || existing.values().any(is_taken) {
         return Err(duplicate(kind.as_str(), name));
     }
     let payload = Payload {

@@ -242,7 +242,7 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Reject
 /// differ. Services without a floating IP count as having the same address. Services may always share a
 /// host-mode port, because their tasks can run on different nodes (swarmkit manager/controlapi/service.go
 /// `checkPortConflicts`).
-fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) -> Result<(), Rejection> {
+fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, service_id: &str) -> Result<(), Rejection> {
     let requested: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     let requested = requested.iter().filter(|p| p.published_port != 0);
     let requested: BTreeMap<(i32, u32), &PortConfig> =
@@ -251,7 +251,7 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) 
         return Ok(());
     }
     let scope = address_of(spec).unwrap_or(None);
-    for service in state.services.values().filter(|s| s.id != own_id) {
+    for service in state.services.values().filter(|s| s.id != service_id) {
         let has_other_scope = scope_of(service) != scope;
         for theirs in &service.ports {
             let same = requested.get(&(theirs.protocol, theirs.published_port));
@@ -292,14 +292,15 @@ fn allocate_ports(state: &ClusterState, service: &Service) -> Result<Vec<PortCon
     for port in requested {
         let mut port = port.clone();
         if port.published_port == 0 && port.publish_mode() == PublishMode::Ingress {
-            let open = |existing: &PortConfig| PortConfig {
+            let without_published_port = |existing: &PortConfig| PortConfig {
                 published_port: 0,
                 ..existing.clone()
             };
-            let kept = service.ports.iter().find(|existing| {
-                open(existing) == port && used.insert((existing.protocol, existing.published_port))
+            let previous = service.ports.iter().find(|existing| {
+                without_published_port(existing) == port
+                    && used.insert((existing.protocol, existing.published_port))
             });
-            port.published_port = match kept {
+            port.published_port = match previous {
                 Some(existing) => existing.published_port,
                 None => ipam::take_port(&mut used, port.protocol)
                     .ok_or_else(|| failed_precondition("no dynamic port is left to publish"))?,
@@ -323,26 +324,26 @@ fn allocate_vips(
     let ingress = state.ingress().filter(|_| uses_ingress(&service.ports));
     let requested = networks_of(&service.spec).iter().map(|n| n.target.as_str());
     let requested = requested.filter(|id| !state.is_node_local(id));
-    let wanted: Vec<&str> = ingress
+    let network_ids: Vec<&str> = ingress
         .map(|n| n.id.as_str())
         .into_iter()
         .chain(requested)
         .collect();
     let allocated: BTreeSet<&str> = service.vips.iter().map(|v| v.network_id.as_str()).collect();
-    let mut book = None;
+    let mut allocator = None;
     let mut vips = Vec::new();
-    for id in wanted {
+    for id in network_ids {
         if allocated.contains(id) {
             vips.extend(service.vips.iter().filter(|v| v.network_id == id).cloned());
             continue;
         }
-        let book = book.get_or_insert_with(|| AddressAllocator::new(state, at.now));
+        let allocator = allocator.get_or_insert_with(|| AddressAllocator::new(state, at.now));
         let network = state.networks.get(id);
         // Skep does not use the virtual IP on the ingress network. The address exists only because some tools
         // expect it.
         let addresses = network.and_then(|n| match n.spec.ingress {
-            true => Some(vec![book.allocate_one(n, Family::V4)?]),
-            false => book.allocate(n),
+            true => Some(vec![allocator.allocate_one(n, Family::V4)?]),
+            false => allocator.allocate(n),
         });
         let addresses = addresses
             .ok_or_else(|| failed_precondition("could not find an available IP while allocating VIP"))?;

@@ -88,7 +88,7 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanTasks) -> ApplyR
                 task_teardown::raise_desired_state(state, at, &step.id, desired);
                 if let (Some(context), Some(task)) = (&mut context, state.tasks.get(&step.id))
                     && was_wanted
-                    && !is_wanted(task)
+                    && !should_run(task)
                 {
                     context.release_slot(task);
                 }
@@ -145,19 +145,19 @@ impl PlanContext {
 
     /// Counts a new task in its slot, or returns false if the slot is full. A slot holds two tasks only if `step.start_first` is set.
     fn try_reserve_slot(&mut self, step: &CreateTask) -> bool {
-        let wanted = self
+        let count = self
             .slots(&step.service_id)
             .live
             .entry((step.slot, step.node_id.clone()))
             .or_default();
-        let enters = *wanted < 1 + usize::from(step.start_first);
-        *wanted += usize::from(enters);
-        enters
+        let fits = *count < 1 + usize::from(step.start_first);
+        *count += usize::from(fits);
+        fits
     }
 
     fn release_slot(&mut self, task: &Task) {
-        if let Some(wanted) = self.slots(&task.service_id).live.get_mut(&slot_key(task)) {
-            *wanted = wanted.saturating_sub(1);
+        if let Some(count) = self.slots(&task.service_id).live.get_mut(&slot_key(task)) {
+            *count = count.saturating_sub(1);
         }
     }
 }
@@ -264,9 +264,9 @@ fn new_status(at: ApplyContext, state: TaskState, message: &str) -> TaskStatus {
 
 /// Gives the task an address on each of its networks. If any network is full, the task gets an error and no
 /// addresses. On node-local networks, the node's Engine allocates the address.
-fn allocate(state: &mut ClusterState, at: ApplyContext, id: &str, book: &mut AddressAllocator) {
+fn allocate(state: &mut ClusterState, at: ApplyContext, id: &str, allocator: &mut AddressAllocator) {
     let Some(task) = state.tasks.get(id) else { return };
-    if task.status.state != TaskState::New as i32 || !is_wanted(task) {
+    if task.status.state != TaskState::New as i32 || !should_run(task) {
         return;
     }
     let networks: Vec<Option<Arc<Network>>> = task
@@ -276,15 +276,15 @@ fn allocate(state: &mut ClusterState, at: ApplyContext, id: &str, book: &mut Add
         .collect();
     let mut task = Task::clone(task);
     let mut attachments = task.networks.iter().zip(&networks);
-    let all = attachments
+    let all_exist = attachments
         .all(|(requested, network)| network.is_some() || predefined_name(&requested.network_id).is_some());
     let allocated = networks
         .iter()
         .flatten()
         .filter(|network| !network.spec.is_node_local());
-    if all && book.has_free_addresses(allocated.map(|network| &**network)) {
+    if all_exist && allocator.has_free_addresses(allocated.map(|network| &**network)) {
         for (attachment, network) in task.networks.iter_mut().zip(&networks) {
-            let addresses = network.as_ref().and_then(|network| book.allocate(network));
+            let addresses = network.as_ref().and_then(|network| allocator.allocate(network));
             attachment.addresses = addresses.unwrap_or_default();
         }
         task.status = new_status(at, TaskState::Pending, MESSAGE_PENDING);
@@ -299,21 +299,21 @@ fn allocate(state: &mut ClusterState, at: ApplyContext, id: &str, book: &mut Add
 
 /// Connects a gateway task to the networks in `step.joined`, and disconnects it from `step.left`. Skips
 /// networks that are full.
-fn connect(state: &mut ClusterState, at: ApplyContext, step: &ConnectTask, book: &mut AddressAllocator) {
+fn connect(state: &mut ClusterState, at: ApplyContext, step: &ConnectTask, allocator: &mut AddressAllocator) {
     let task = state.tasks.get(&step.id);
     let Some(task) = task.filter(|t| is_gateway_task(t) && holds_addresses(t)) else {
         return;
     };
     let mut task = Task::clone(task);
     let networks = std::mem::take(&mut task.networks);
-    let (left, kept): (Vec<_>, Vec<_>) = networks
+    let (left, remaining): (Vec<_>, Vec<_>) = networks
         .into_iter()
         .partition(|network| step.left.contains(&network.network_id));
-    task.networks = kept;
+    task.networks = remaining;
     for id in &step.joined {
         let is_joined = task.networks.iter().any(|network| network.network_id == *id);
         let network = state.networks.get(id).filter(|_| !is_joined);
-        let Some(addresses) = network.and_then(|network| book.allocate(network)) else {
+        let Some(addresses) = network.and_then(|network| allocator.allocate(network)) else {
             continue;
         };
         task.networks.push(NetworkAttachment {
@@ -345,7 +345,7 @@ pub(super) fn disconnect_gateway(state: &mut ClusterState, at: ApplyContext, net
 fn assign(state: &mut ClusterState, at: ApplyContext, step: &AssignTask) {
     let found = state.nodes.get(&step.node_id).zip(state.tasks.get(&step.id));
     // An earlier step of the same plan may have placed a volume that this task shares.
-    let fit = found.is_some_and(|(node, task)| {
+    let is_eligible = found.is_some_and(|(node, task)| {
         node.state() == NodeState::Ready
             && imported_services::is_available(state, node, task)
             && DataPlacement::for_task(state, task).allows(&node.id)
@@ -354,8 +354,8 @@ fn assign(state: &mut ClusterState, at: ApplyContext, step: &AssignTask) {
         return;
     };
     let node_matches = task.node_id.is_empty() || task.preassigned && task.node_id == step.node_id;
-    let open = task.status.state == TaskState::Pending as i32 && node_matches && is_wanted(task);
-    if !fit || !open {
+    let is_assignable = task.status.state == TaskState::Pending as i32 && node_matches && should_run(task);
+    if !is_eligible || !is_assignable {
         return;
     }
     let service_id = task.service_id.clone();
@@ -437,7 +437,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         if !newer {
             continue;
         }
-        let held = holds_addresses(task);
+        let had_addresses = holds_addresses(task);
         let mut task = Task::clone(task);
         let container = task.status.container.take();
         task.status = reported.clone();
@@ -452,11 +452,11 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became
         // unhealthy.
         let has_failed = has_ended(&task) || task.status.unhealthy;
-        if has_failed && is_wanted(&task) && task.failed_at == 0 {
+        if has_failed && should_run(&task) && task.failed_at == 0 {
             task.failed_at = at.now;
         }
         at.touch(&mut task.meta);
-        if held && !holds_addresses(&task) {
+        if had_addresses && !holds_addresses(&task) {
             task_teardown::quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
         }
         state.tasks.insert(report.task_id.clone(), Arc::new(task));

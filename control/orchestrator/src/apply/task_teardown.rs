@@ -16,17 +16,17 @@ pub fn raise_desired_state(state: &mut ClusterState, at: ApplyContext, id: &str,
         return;
     }
     let mut task = Task::clone(task);
-    let held = holds_addresses(&task);
-    let leaves = is_wanted(&task) && desired > TaskState::Complete;
-    if leaves {
+    let had_addresses = holds_addresses(&task);
+    let is_stopping = should_run(&task) && desired > TaskState::Complete;
+    if is_stopping {
         task.stop_requested_at = at.now;
     }
-    if leaves && task.status.state == TaskState::Running as i32 {
+    if is_stopping && task.status.state == TaskState::Running as i32 {
         task.withdrawn_at = at.index;
     }
     task.desired_state = desired as i32;
     at.touch(&mut task.meta);
-    if held && !holds_addresses(&task) {
+    if had_addresses && !holds_addresses(&task) {
         quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
     }
     state.tasks.insert(id.to_string(), Arc::new(task));
@@ -40,7 +40,7 @@ pub fn delete(state: &mut ClusterState, at: ApplyContext, id: &str) {
         return;
     };
     let lost = is_assigned(&task) && !state.may_run(&task.node_id);
-    if is_wanted(&task) || !(has_ended(&task) || !is_assigned(&task) || lost) {
+    if should_run(&task) || !(has_ended(&task) || !is_assigned(&task) || lost) {
         return;
     }
     state.tasks.remove(id);
@@ -48,7 +48,7 @@ pub fn delete(state: &mut ClusterState, at: ApplyContext, id: &str) {
         quarantine_task_addresses(
             state,
             &task,
-            &Quarantine::held(&task.node_id, at.now + LOST_QUARANTINE_PERIOD),
+            &Quarantine::reserved(&task.node_id, at.now + LOST_QUARANTINE_PERIOD),
         );
     }
 }
@@ -72,8 +72,8 @@ pub fn evict(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let Some(mut task) = state.tasks.edit(id) else {
         return;
     };
-    let runs = is_wanted(&task) && !task.node_id.is_empty() && !has_ended(&task) && !is_evicted(&task);
-    if !runs {
+    let is_running = should_run(&task) && !task.node_id.is_empty() && !has_ended(&task) && !is_evicted(&task);
+    if !is_running {
         return;
     }
     if task.status.state == TaskState::Running as i32 {
@@ -91,10 +91,10 @@ pub fn evict(state: &mut ClusterState, at: ApplyContext, id: &str) {
 pub fn mark_stopped(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let Some(task) = state.tasks.get(id) else { return };
     let mut task = Task::clone(task);
-    let held = holds_addresses(&task);
+    let had_addresses = holds_addresses(&task);
     task.evicted_from = 0;
     at.touch(&mut task.meta);
-    if held {
+    if had_addresses {
         quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
     }
     state.tasks.insert(id.to_string(), Arc::new(task));
@@ -107,15 +107,15 @@ pub fn mark_orphaned(state: &mut ClusterState, at: ApplyContext, id: &str, text:
     if task.status.state >= TaskState::Orphaned as i32 {
         return;
     }
-    let held = holds_addresses(task);
+    let had_addresses = holds_addresses(task);
     let mut task = Task::clone(task);
     task.status.state = TaskState::Orphaned as i32;
     task.evicted_from = 0;
     task.status.timestamp = at.now;
     task.status.message = text.to_string();
     at.touch(&mut task.meta);
-    if held {
-        quarantine_task_addresses(state, &task, &Quarantine::held(&task.node_id, until));
+    if had_addresses {
+        quarantine_task_addresses(state, &task, &Quarantine::reserved(&task.node_id, until));
     }
     state.tasks.insert(id.to_string(), Arc::new(task));
 }

@@ -33,7 +33,7 @@ pub fn start(state: &mut ClusterState, at: ApplyContext, c: &StartMoves) -> Appl
             return Err(invalid("a move needs a new id, a volume and two different nodes"));
         }
         let mut nodes = [&requested.from, &requested.to].into_iter();
-        if let Some(reason) = nodes.find_map(|id| local::open_job(state, id, &requested.volumes)) {
+        if let Some(reason) = nodes.find_map(|id| local::describe_active_job(state, id, &requested.volumes)) {
             return Err(failed_precondition(reason));
         }
         for other in moves.values() {

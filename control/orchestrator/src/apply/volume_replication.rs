@@ -185,7 +185,7 @@ fn update_recovery_points(replication: &mut VolumeReplication) {
         let gaps = replication
             .recovery_points
             .windows(3)
-            .map(|three| three[2].saturating_sub(three[0]));
+            .map(|window| window[2].saturating_sub(window[0]));
         let closest = gaps.enumerate().min_by_key(|(_, gap)| *gap);
         replication
             .recovery_points

@@ -65,22 +65,22 @@ struct DirtySet {
 }
 
 /// Stores or removes an entry. Returns whether anything has changed.
-fn set<T: PartialEq>(items: &mut Records<T>, id: &str, item: Option<T>) -> bool {
-    if items.get(id).map(Arc::as_ref) == item.as_ref() {
+fn set<T: PartialEq>(records: &mut Records<T>, id: &str, value: Option<T>) -> bool {
+    if records.get(id).map(Arc::as_ref) == value.as_ref() {
         return false;
     }
-    match item {
-        Some(item) => items.insert(id.to_string(), Arc::new(item)),
-        None => items.remove(id),
+    match value {
+        Some(value) => records.insert(id.to_string(), Arc::new(value)),
+        None => records.remove(id),
     };
     true
 }
 
 /// Replaces the shared assignments if they differ. Returns whether they did.
-fn replace(shared: &mut Arc<Assignments>, items: Assignments) -> bool {
-    let differs = **shared != items;
+fn replace(shared: &mut Arc<Assignments>, assignments: Assignments) -> bool {
+    let differs = **shared != assignments;
     if differs {
-        *shared = Arc::new(items);
+        *shared = Arc::new(assignments);
     }
     differs
 }
@@ -93,10 +93,10 @@ fn has_same_dependencies(old: &Task, new: &Task) -> bool {
 }
 
 fn encode_peer(node: &Node) -> Peer {
-    let item = assign::peer_assignment(node);
+    let assignment = assign::peer_assignment(node);
     Peer {
-        without_keys: EncodedAssignment::new(assign::with_keys(&item, false)),
-        with_keys: EncodedAssignment::new(item),
+        without_keys: EncodedAssignment::new(assign::with_keys(&assignment, false)),
+        with_keys: EncodedAssignment::new(assignment),
     }
 }
 
@@ -161,7 +161,7 @@ impl Catalog {
                 .keys()
                 .filter_map(|id| self.networks.get(id).cloned())
                 .collect(),
-            own: host.assignments.clone(),
+            node: host.assignments.clone(),
             common: self.common.clone(),
             gateway: host.runs_gateway.then(|| self.gateway.clone()),
             volumes: self.volumes(node_id),
@@ -178,33 +178,33 @@ impl Catalog {
     }
 
     fn volumes(&self, node_id: &str) -> Option<Arc<Assignments>> {
-        let items = assign::volume_assignments(&self.state, node_id);
-        (!items.is_empty()).then(|| Arc::new(items))
+        let assignments = assign::volume_assignments(&self.state, node_id);
+        (!assignments.is_empty()).then(|| Arc::new(assignments))
     }
 
     fn update(&mut self, old: &ClusterState, new: &ClusterState, stale: &StaleSet) {
         self.revision += 1;
-        let mut touched = DirtySet::default();
-        touched.hosts.extend(stale.hosts.iter().map(|id| id.to_string()));
+        let mut dirty = DirtySet::default();
+        dirty.hosts.extend(stale.hosts.iter().map(|id| id.to_string()));
         if let Some(cluster) = new.cluster.as_ref().filter(|_| stale.swarm) {
             let swarm = assign::swarm_assignment(new, cluster);
-            touched.all_nodes |= self.swarm != swarm;
+            dirty.all_nodes |= self.swarm != swarm;
             self.swarm = swarm;
         }
         for id in &stale.peers {
-            touched.all_nodes |= self
+            dirty.all_nodes |= self
                 .peers
                 .set(id, new.nodes.get(*id).map(|node| encode_peer(node)));
-            touched.hosts.insert(id.to_string());
+            dirty.hosts.insert(id.to_string());
         }
         for id in &stale.networks {
-            self.update_network(new, id, &mut touched);
+            self.update_network(new, id, &mut dirty);
         }
         for id in &stale.services {
-            self.update_service(old, new, id, &mut touched);
+            self.update_service(old, new, id, &mut dirty);
         }
         for id in &stale.tasks {
-            self.update_task(old, new, id, &mut touched);
+            self.update_task(old, new, id, &mut dirty);
         }
         for id in &stale.attachments {
             let versions = old
@@ -215,51 +215,53 @@ impl Catalog {
             let endpoint = new
                 .attachments
                 .get(*id)
-                .and_then(|one| assign::attachment_endpoint(new, one));
+                .and_then(|attachment| assign::attachment_endpoint(new, attachment));
             self.put_endpoints(
                 id,
-                versions.clone().map(|one| &one.network),
+                versions.clone().map(|attachment| &attachment.network),
                 endpoint.as_slice(),
-                &mut touched,
+                &mut dirty,
             );
-            touched.hosts.extend(versions.map(|one| one.node_id.clone()));
+            dirty
+                .hosts
+                .extend(versions.map(|attachment| attachment.node_id.clone()));
         }
-        for id in &touched.services {
-            let item = new
+        for id in &dirty.services {
+            let assignment = new
                 .services
                 .get(id)
                 .and_then(|service| assign::published_assignment(new, service));
-            touched.all_nodes |= set(&mut self.published, id, item.map(EncodedAssignment::new));
+            dirty.all_nodes |= set(&mut self.published, id, assignment.map(EncodedAssignment::new));
         }
-        for id in &touched.hosts {
-            self.update_host(new, id, &mut touched.networks);
+        for id in &dirty.hosts {
+            self.update_host(new, id, &mut dirty.networks);
         }
-        let networks = touched.networks.iter().filter_map(|id| self.networks.get(id));
+        let networks = dirty.networks.iter().filter_map(|id| self.networks.get(id));
         for id in networks.flat_map(|network| network.hosts.keys()) {
             if let Some(host) = self.hosts.get_mut(id) {
                 host.mod_revision = self.revision;
             }
         }
-        if touched.all_nodes {
+        if dirty.all_nodes {
             self.mod_revision = self.revision;
         }
     }
 
-    fn update_network(&mut self, new: &ClusterState, id: &str, touched: &mut DirtySet) {
+    fn update_network(&mut self, new: &ClusterState, id: &str, dirty: &mut DirtySet) {
         let Some(network) = new.networks.get(id) else {
             self.networks.remove(id);
             return;
         };
-        let item = assign::network_assignment(new, network);
-        let mut part = Arc::unwrap_or_clone(self.networks.remove(id).unwrap_or_default());
-        (part.id, part.is_encrypted) = (id.to_string(), item.encrypted);
-        part.item = EncodedAssignment::new(item);
-        self.networks.insert(id.to_string(), Arc::new(part));
-        touched.networks.insert(id.to_string());
+        let assignment = assign::network_assignment(new, network);
+        let mut entry = Arc::unwrap_or_clone(self.networks.remove(id).unwrap_or_default());
+        (entry.id, entry.is_encrypted) = (id.to_string(), assignment.encrypted);
+        entry.network = EncodedAssignment::new(assignment);
+        self.networks.insert(id.to_string(), Arc::new(entry));
+        dirty.networks.insert(id.to_string());
     }
 
-    fn update_service(&mut self, old: &ClusterState, new: &ClusterState, id: &str, touched: &mut DirtySet) {
-        let items: Vec<ServiceAssignment> = new
+    fn update_service(&mut self, old: &ClusterState, new: &ClusterState, id: &str, dirty: &mut DirtySet) {
+        let assignments: Vec<ServiceAssignment> = new
             .services
             .get(id)
             .into_iter()
@@ -267,24 +269,24 @@ impl Catalog {
             .collect();
         let versions = old.services.get(id).into_iter().chain(new.services.get(id));
         for requested in versions.flat_map(|service| networks_of(&service.spec)) {
-            let item = items
+            let assignment = assignments
                 .iter()
-                .rfind(|item| item.network_id == requested.target)
+                .rfind(|assignment| assignment.network_id == requested.target)
                 .cloned();
             if let Some(network) = self.networks.get_mut(&requested.target)
                 && set(
                     &mut Arc::make_mut(network).services,
                     id,
-                    item.map(EncodedAssignment::new),
+                    assignment.map(EncodedAssignment::new),
                 )
             {
-                touched.networks.insert(requested.target.clone());
+                dirty.networks.insert(requested.target.clone());
             }
         }
-        touched.services.insert(id.to_string());
+        dirty.services.insert(id.to_string());
     }
 
-    fn update_task(&mut self, old: &ClusterState, new: &ClusterState, id: &str, touched: &mut DirtySet) {
+    fn update_task(&mut self, old: &ClusterState, new: &ClusterState, id: &str, dirty: &mut DirtySet) {
         let task = new.tasks.get(id);
         let before = old.tasks.get(id);
         let versions = before.into_iter().chain(task);
@@ -295,9 +297,9 @@ impl Catalog {
             id,
             versions.clone().flat_map(|task| &task.networks),
             &endpoints,
-            touched,
+            dirty,
         );
-        touched
+        dirty
             .services
             .extend(versions.clone().map(|task| task.service_id.clone()));
         let is_similar = before
@@ -306,11 +308,14 @@ impl Catalog {
         let node_ids: BTreeSet<&String> = versions.map(|task| &task.node_id).collect();
         for node_id in node_ids.into_iter().filter(|id| new.nodes.contains_key(*id)) {
             let task = task.filter(|task| task.node_id == *node_id);
-            let item = task.and_then(|task| assign::task_assignment(new, task, &self.released));
+            let assignment = task.and_then(|task| assign::task_assignment(new, task, &self.released));
             let ended = task.and_then(|task| assign::ended_task_assignment(task));
             let host = self.hosts.get_or_default(node_id);
-            if set(&mut host.assignments.tasks, id, item.map(EncodedAssignment::new))
-                | set(&mut host.assignments.ended, id, ended.map(EncodedAssignment::new))
+            if set(
+                &mut host.assignments.tasks,
+                id,
+                assignment.map(EncodedAssignment::new),
+            ) | set(&mut host.assignments.ended, id, ended.map(EncodedAssignment::new))
             {
                 host.mod_revision = self.revision;
             }
@@ -321,7 +326,7 @@ impl Catalog {
                 .into_iter()
                 .chain(before.map(|task| (task, -1)))
             {
-                self.count_task(task, step, touched);
+                self.count_task(task, step, dirty);
             }
         }
         match task.filter(|task| assign::is_withdrawn(task)) {
@@ -335,40 +340,42 @@ impl Catalog {
         &mut self,
         id: &str,
         networks: impl Iterator<Item = &'a NetworkAttachment>,
-        items: &[EndpointAssignment],
-        touched: &mut DirtySet,
+        endpoints: &[EndpointAssignment],
+        dirty: &mut DirtySet,
     ) {
-        for network_id in BTreeSet::from_iter(networks.map(|on| &on.network_id)) {
-            let item = items.iter().rfind(|item| item.network_id == *network_id);
-            let item = item.cloned().map(EncodedAssignment::new);
+        for network_id in BTreeSet::from_iter(networks.map(|attachment| &attachment.network_id)) {
+            let endpoint = endpoints
+                .iter()
+                .rfind(|endpoint| endpoint.network_id == *network_id);
+            let endpoint = endpoint.cloned().map(EncodedAssignment::new);
             // Avoid a needless write: it would clone the network's assignments, and each of its nodes would
             // then have to compare them.
             let current = self
                 .networks
                 .get(network_id)
                 .and_then(|network| network.endpoints.get(id));
-            if current.map(Arc::as_ref) != item.as_ref()
+            if current.map(Arc::as_ref) != endpoint.as_ref()
                 && let Some(network) = self.networks.get_mut(network_id)
             {
-                set(&mut Arc::make_mut(network).endpoints, id, item);
-                touched.networks.insert(network_id.clone());
+                set(&mut Arc::make_mut(network).endpoints, id, endpoint);
+                dirty.networks.insert(network_id.clone());
             }
         }
     }
 
     /// Adds a task to the network counts of its node (`delta` is 1), or removes it (-1). If the task needs
     /// more than networks, [`Catalog::update_host`] does the work instead.
-    fn count_task(&mut self, task: &Task, delta: isize, touched: &mut DirtySet) {
+    fn count_task(&mut self, task: &Task, delta: isize, dirty: &mut DirtySet) {
         let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
             return;
         };
         if assign::runs_gateway(task) || secret_config::references(&task.spec.container).next().is_some() {
-            touched.hosts.insert(task.node_id.clone());
+            dirty.hosts.insert(task.node_id.clone());
         }
-        if touched.hosts.contains(&task.node_id) {
+        if dirty.hosts.contains(&task.node_id) {
             return;
         }
-        for id in task.networks.iter().map(|on| &on.network_id) {
+        for id in task.networks.iter().map(|attachment| &attachment.network_id) {
             let users = host.networks.remove(id).unwrap_or(0).saturating_add_signed(delta);
             host.networks.extend((users > 0).then(|| (id.clone(), users)));
             set_host(
@@ -376,7 +383,7 @@ impl Catalog {
                 id,
                 &task.node_id,
                 users > 0,
-                &mut touched.networks,
+                &mut dirty.networks,
             );
         }
     }
@@ -386,8 +393,8 @@ impl Catalog {
         let exists = new.nodes.contains_key(id);
         let mut host = self.hosts.remove(id).unwrap_or_default();
         let mut hosted = BTreeMap::new();
-        for on in assign::network_attachments(new, id).filter(|_| exists) {
-            *hosted.entry(on.network_id.clone()).or_default() += 1;
+        for attachment in assign::network_attachments(new, id).filter(|_| exists) {
+            *hosted.entry(attachment.network_id.clone()).or_default() += 1;
         }
         for network_id in hosted.keys().chain(host.networks.keys()) {
             set_host(
@@ -414,7 +421,7 @@ fn set_host(
     id: &str,
     node_id: &str,
     hosts: bool,
-    touched: &mut BTreeSet<String>,
+    dirty: &mut BTreeSet<String>,
 ) {
     if networks
         .get(id)
@@ -422,6 +429,6 @@ fn set_host(
         && let Some(network) = networks.get_mut(id).map(Arc::make_mut)
     {
         set(&mut network.hosts, node_id, hosts.then_some(()));
-        touched.extend(network.is_encrypted.then(|| id.to_string()));
+        dirty.extend(network.is_encrypted.then(|| id.to_string()));
     }
 }

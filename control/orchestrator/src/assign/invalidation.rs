@@ -40,9 +40,9 @@ impl<'a> StaleSet<'a> {
                 state.ingress().map(Arc::as_ptr),
             )
         };
-        let is_everything = pointers(old) != pointers(new);
-        stale.swarm = is_everything || !stale.peers.is_empty();
-        if is_everything {
+        let is_all_stale = pointers(old) != pointers(new);
+        stale.swarm = is_all_stale || !stale.peers.is_empty();
+        if is_all_stale {
             stale.networks.extend(new.networks.keys());
             stale.services.extend(new.services.keys());
             stale.tasks.extend(new.tasks.keys());

@@ -26,7 +26,7 @@ impl Peer {
 /// All peers, keyed by node id. Cloning takes constant time.
 #[derive(Clone, Default)]
 pub struct Peers {
-    items: Records<Peer>,
+    records: Records<Peer>,
     /// The sum of the peers' hashes. It does not depend on the order of the changes.
     sum: u128,
 }
@@ -34,15 +34,15 @@ pub struct Peers {
 impl Peers {
     /// Stores or removes a peer. Returns whether anything has changed.
     pub(super) fn set(&mut self, id: &str, peer: Option<Peer>) -> bool {
-        let old = self.items.get(id).map(Arc::as_ref);
+        let old = self.records.get(id).map(Arc::as_ref);
         if old == peer.as_ref() {
             return false;
         }
-        let [before, now] = [old, peer.as_ref()].map(|peer| peer.map_or(0, Peer::hash));
-        self.sum = self.sum.wrapping_sub(before).wrapping_add(now);
+        let [before, after] = [old, peer.as_ref()].map(|peer| peer.map_or(0, Peer::hash));
+        self.sum = self.sum.wrapping_sub(before).wrapping_add(after);
         match peer {
-            Some(peer) => self.items.insert(id.to_string(), Arc::new(peer)),
-            None => self.items.remove(id),
+            Some(peer) => self.records.insert(id.to_string(), Arc::new(peer)),
+            None => self.records.remove(id),
         };
         true
     }
@@ -57,6 +57,6 @@ impl Deref for Peers {
     type Target = Records<Peer>;
 
     fn deref(&self) -> &Records<Peer> {
-        &self.items
+        &self.records
     }
 }

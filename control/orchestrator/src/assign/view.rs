@@ -14,7 +14,7 @@ use crate::state::Records;
 pub(super) struct NetworkAssignments {
     pub id: String,
     pub is_encrypted: bool,
-    pub item: EncodedAssignment,
+    pub network: EncodedAssignment,
     /// Keyed by service id.
     pub services: Records<EncodedAssignment>,
     /// Keyed by the id of the task or attachment.
@@ -25,7 +25,7 @@ pub(super) struct NetworkAssignments {
 
 impl NetworkAssignments {
     /// The nodes that need each other's WireGuard keys for this network.
-    fn partners(&self) -> Option<&Records<()>> {
+    fn encryption_peers(&self) -> Option<&Records<()>> {
         self.is_encrypted.then_some(&self.hosts)
     }
 }
@@ -49,7 +49,7 @@ pub struct View {
     pub(super) published: Records<EncodedAssignment>,
     /// Ordered by id.
     pub(super) networks: Vec<Arc<NetworkAssignments>>,
-    pub(super) own: NodeAssignments,
+    pub(super) node: NodeAssignments,
     pub(super) common: Arc<Assignments>,
     pub(super) gateway: Option<Arc<Assignments>>,
     pub(super) volumes: Option<Arc<Assignments>>,
@@ -64,19 +64,22 @@ impl View {
         changes.removed.swarm = (self.swarm.is_some() && new.swarm.is_none()).then(SwarmAssignment::default);
         let encoded = &mut changes.encoded;
         add_encoded(encoded, &self.published, &new.published);
-        add_encoded(encoded, &self.own.tasks, &new.own.tasks);
-        add_encoded(encoded, &self.own.ended, &new.own.ended);
+        add_encoded(encoded, &self.node.tasks, &new.node.tasks);
+        add_encoded(encoded, &self.node.ended, &new.node.ended);
         let mut partners = BTreeSet::new();
         let absent = NetworkAssignments::default();
         let nobody = Records::default();
         for (old, new) in changed_networks(&self.networks, &new.networks) {
-            encoded.add(old.map(|part| &part.item), new.map(|part| &part.item));
+            encoded.add(
+                old.map(|network| &network.network),
+                new.map(|network| &network.network),
+            );
             let old = old.unwrap_or(&absent);
             let new = new.unwrap_or(&absent);
             add_encoded(encoded, &old.services, &new.services);
             add_encoded(encoded, &old.endpoints, &new.endpoints);
-            let old = old.partners().unwrap_or(&nobody);
-            let new = new.partners().unwrap_or(&nobody);
+            let old = old.encryption_peers().unwrap_or(&nobody);
+            let new = new.encryption_peers().unwrap_or(&nobody);
             partners.extend(old.changes_to(new).map(|(node_id, ..)| node_id));
         }
         if self.is_mesh_encrypted() != new.is_mesh_encrypted() {
@@ -91,16 +94,16 @@ impl View {
         let partners = partners
             .iter()
             .map(|id| (*id, self.peers.get(*id), new.peers.get(*id)));
-        for (id, before, now) in changed.chain(partners) {
+        for (id, before, after) in changed.chain(partners) {
             encoded.add(
                 before.map(|peer| select_old(id, peer)),
-                now.map(|peer| select_new(id, peer)),
+                after.map(|peer| select_new(id, peer)),
             );
         }
         add_changes(
             &mut changes,
-            Some(&self.own.dependencies),
-            Some(&new.own.dependencies),
+            Some(&self.node.dependencies),
+            Some(&new.node.dependencies),
         );
         add_changes(&mut changes, Some(&self.common), Some(&new.common));
         add_changes(&mut changes, self.gateway.as_ref(), new.gateway.as_ref());
@@ -123,7 +126,7 @@ impl View {
         let partners: Vec<_> = self
             .networks
             .iter()
-            .filter_map(|network| network.partners())
+            .filter_map(|network| network.encryption_peers())
             .collect();
         move |id, peer| {
             let is_partner = self.is_mesh_encrypted() || partners.iter().any(|nodes| nodes.contains_key(id));
@@ -152,12 +155,12 @@ fn add_changes(
     new: Option<&Arc<Assignments>>,
 ) {
     if old.map(Arc::as_ptr) != new.map(Arc::as_ptr) {
-        let none = Assignments::default();
-        let more = old
-            .map_or(&none, Arc::as_ref)
-            .changes_to(new.map_or(&none, Arc::as_ref));
-        changes.put.extend([more.put]);
-        changes.removed.extend([more.removed]);
+        let empty = Assignments::default();
+        let diff = old
+            .map_or(&empty, Arc::as_ref)
+            .changes_to(new.map_or(&empty, Arc::as_ref));
+        changes.put.extend([diff.put]);
+        changes.removed.extend([diff.removed]);
     }
 }
 
@@ -170,18 +173,18 @@ fn changed_networks<'a>(
     loop {
         let (takes_old, takes_new) = match (old.first(), new.first()) {
             (None, None) => return changed,
-            (Some(before), Some(now)) if Arc::ptr_eq(before, now) => {
+            (Some(before), Some(after)) if Arc::ptr_eq(before, after) => {
                 (old, new) = (&old[1..], &new[1..]);
                 continue;
             }
-            (Some(before), Some(now)) => {
-                let order = before.id.cmp(&now.id);
-                (order.is_le(), order.is_ge())
+            (Some(before), Some(after)) => {
+                let ordering = before.id.cmp(&after.id);
+                (ordering.is_le(), ordering.is_ge())
             }
-            (before, now) => (before.is_some(), now.is_some()),
+            (before, after) => (before.is_some(), after.is_some()),
         };
         let before = takes_old.then(|| old.split_off_first()).flatten();
-        let now = takes_new.then(|| new.split_off_first()).flatten();
-        changed.push((before.map(Arc::as_ref), now.map(Arc::as_ref)));
+        let after = takes_new.then(|| new.split_off_first()).flatten();
+        changed.push((before.map(Arc::as_ref), after.map(Arc::as_ref)));
     }
 }

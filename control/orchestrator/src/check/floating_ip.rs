@@ -25,7 +25,7 @@ pub fn validate_spec(spec: &FloatingIpSpec) -> Result<(), Rejection> {
 
 /// Checks that a floating IP is a valid host address in its subnet.
 fn validate_address(text: &str) -> Result<(), Rejection> {
-    let no_cidr = || {
+    let not_cidr_error = || {
         invalid(format!(
             "invalid floating IP '{text}': expected an address with its prefix length, such as 192.168.50.100/24"
         ))
@@ -33,26 +33,26 @@ fn validate_address(text: &str) -> Result<(), Rejection> {
     let net = match text.parse::<IpNet>() {
         Ok(IpNet::V4(net)) => net,
         Ok(IpNet::V6(net)) => return validate_address_v6(net),
-        Err(_) => return Err(no_cidr()),
+        Err(_) => return Err(not_cidr_error()),
     };
     let address = net.addr();
-    let not = |what: &str| {
+    let reject = |what: &str| {
         Err(invalid(format!(
             "{address} cannot be a floating IP: it is {what}"
         )))
     };
     if address.is_loopback() {
-        return not("a loopback address");
+        return reject("a loopback address");
     }
     if address.is_multicast() {
-        return not("a multicast address");
+        return reject("a multicast address");
     }
     if address.is_link_local() {
-        return not("a link-local address");
+        return reject("a link-local address");
     }
     // 0/8 means "this network", and 240/4 is reserved (RFC 6890). 240/4 includes the broadcast address.
     if address.octets()[0] == 0 || address.octets()[0] >= 240 {
-        return not("reserved");
+        return reject("reserved");
     }
     if net.prefix_len() < 8 {
         return Err(invalid(format!(
@@ -61,7 +61,7 @@ fn validate_address(text: &str) -> Result<(), Rejection> {
     }
     let edges: [Ipv4Addr; 2] = [net.network(), net.broadcast()];
     if net.prefix_len() < 31 && edges.contains(&address) {
-        return not(&format!("no host's address in {}", net.trunc()));
+        return reject(&format!("no host's address in {}", net.trunc()));
     }
     Ok(())
 }

@@ -38,9 +38,9 @@ pub fn validate_spec(spec: &NetworkSpec) -> Result<(), Rejection> {
 
 fn validate_options(spec: &NetworkSpec) -> Result<(), Rejection> {
     requested_vni(spec)?;
-    let smallest = if has_ipv6(spec) { MIN_MTU_V6 } else { MIN_MTU };
+    let min_mtu = if has_ipv6(spec) { MIN_MTU_V6 } else { MIN_MTU };
     match spec.options.get(MTU_OPTION) {
-        Some(text) if !text.parse().is_ok_and(|mtu: u32| mtu == 0 || mtu >= smallest) => {
+        Some(text) if !text.parse().is_ok_and(|mtu: u32| mtu == 0 || mtu >= min_mtu) => {
             Err(invalid(format!("invalid MTU value: {text}")))
         }
         _ => Ok(()),

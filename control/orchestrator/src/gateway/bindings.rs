@@ -109,18 +109,20 @@ fn has_host_name(state: &ClusterState, owner: &ServiceSpec, user: &ServiceSpec, 
         let is_full_name = owner.name.eq_ignore_ascii_case(bare);
         networks_of(owner).iter().any(|attached| {
             let network = state.networks.get(&attached.target);
-            let is_meant = network.is_some_and(|network| {
+            let network_matches = network.is_some_and(|network| {
                 !network.spec.is_node_local()
                     && network_name.is_none_or(|name| network.spec.name.eq_ignore_ascii_case(name))
             });
-            let is_shared = networks_of(user).iter().any(|own| own.target == attached.target);
+            let is_shared = networks_of(user)
+                .iter()
+                .any(|user_network| user_network.target == attached.target);
             let has_name = is_full_name
                 || attached
                     .aliases
                     .iter()
                     .chain(hostname_of(owner))
                     .any(|alias| alias.eq_ignore_ascii_case(bare));
-            is_meant && ((is_shared && has_name) || (is_full_name && network_name.is_none()))
+            network_matches && ((is_shared && has_name) || (is_full_name && network_name.is_none()))
         })
     })
 }

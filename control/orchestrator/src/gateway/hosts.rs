@@ -105,7 +105,7 @@ impl<'a> HostIndex<'a> {
     /// The found service may be on any network. In two cases, however, it must be on one of the `source_networks`:
     /// - The name has the form `NAME.NETWORK`, which could also be a host outside of the swarm.
     /// - The labelled service is in a stack, but the found service is not. The name could then mean a future service of that stack.
-    fn find_by_full_name(&self, name: &str, own: &[&str], stack: &str) -> Option<HostResolution> {
+    fn find_by_full_name(&self, name: &str, source_networks: &[&str], stack: &str) -> Option<HostResolution> {
         let services = self.services.get_or_init(|| {
             let services = self.state.services.values();
             services
@@ -114,14 +114,15 @@ impl<'a> HostIndex<'a> {
         });
         name_splits(name).into_iter().find_map(|(bare, network)| {
             let service = services.get(bare)?;
-            let is_anywhere = network.is_none() && (stack.is_empty() || !stack_of(&service.spec).is_empty());
-            let theirs = networks_of(&service.spec)
+            let allows_any_network =
+                network.is_none() && (stack.is_empty() || !stack_of(&service.spec).is_empty());
+            let target_networks = networks_of(&service.spec)
                 .iter()
                 .map(|network| network.target.as_str());
-            let usable = theirs.filter(|id| {
+            let usable = target_networks.filter(|id| {
                 !self.state.is_node_local(id)
                     && self.network_has_name(id, network)
-                    && (is_anywhere || own.contains(id))
+                    && (allows_any_network || source_networks.contains(id))
             });
             Some(HostResolution {
                 network_id: usable.min_by_key(|id| !self.joined.contains(id))?.to_string(),
@@ -134,7 +135,7 @@ impl<'a> HostIndex<'a> {
 
     /// Resolves a name that is bound to the stack of `service` but is not on its networks. Returns `None` if
     /// the name is not bound.
-    fn find_bound(&self, name: &str, own: &[&str], service: &Service) -> Option<HostResolution> {
+    fn find_bound(&self, name: &str, source_networks: &[&str], service: &Service) -> Option<HostResolution> {
         let mut bound = service.bound_names.iter();
         bound.find(|bound| bound.kind() == RouteNameKind::Host && bound.name == name)?;
         let stack = stack_of(&service.spec);
@@ -145,7 +146,7 @@ impl<'a> HostIndex<'a> {
                 .is_some_and(|found| stack_of(&found.spec) == stack)
         };
         let found = self
-            .find_by_full_name(name, own, stack)
+            .find_by_full_name(name, source_networks, stack)
             .filter(|host| host.ids.iter().all(is_in_stack));
         Some(found.unwrap_or_else(|| unresolvable(format!(
             "the name `{name}` meant a service of the same stack, which is gone. Deploy it again, or write the full name of another service"
@@ -205,8 +206,8 @@ impl<'a> HostIndex<'a> {
     /// exists on a network that the gateway has joined.
     fn find_on_other_networks(&self, name: &str, requester: &str) -> Option<HostResolution> {
         name_splits(name).into_iter().find_map(|(bare, network)| {
-            let mut known = self.names().get(bare)?.iter();
-            let (id, stacks) = known
+            let mut by_network = self.names().get(bare)?.iter();
+            let (id, stacks) = by_network
                 .find(|(id, _)| self.network_has_name(id, network) && (!name.contains('.') || self.joined.contains(*id)))?;
             let owner = stacks.values().flatten().next()?.name;
             let network = &self.state.networks.get(*id)?.spec.name;
@@ -295,9 +296,9 @@ pub(super) fn name_splits(name: &str) -> Vec<NameSplit<'_>> {
     all
 }
 
-fn unresolvable(obstacle: String) -> HostResolution {
+fn unresolvable(error: String) -> HostResolution {
     HostResolution {
-        error: obstacle,
+        error,
         ..HostResolution::default()
     }
 }

@@ -32,7 +32,7 @@ pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
                 ]
             }
             Ok(_) => vec![data_node_is_down(state, &group, now)],
-            Err(left_out) => vec![label_has_no_effect(state, &group, &left_out.reason)],
+            Err(excluded) => vec![label_has_no_effect(state, &group, &excluded.reason)],
         };
         found.extend(
             findings
@@ -154,8 +154,8 @@ fn data_node_is_down(state: &ClusterState, group: &ConsistencyGroup, now: Timest
     let volumes = group.volumes.join(", ");
     let from = state.name_of_node(group.node_id);
     let to = state.name_of_node(&replication.to);
-    let old = format_age(now.saturating_sub(replication.standby.at) / SECOND);
-    let mut text = format!("{from} is down, and has {volumes}. {to} has a copy that is {old} old");
+    let age = format_age(now.saturating_sub(replication.standby.at) / SECOND);
+    let mut text = format!("{from} is down, and has {volumes}. {to} has a copy that is {age} old");
     match (
         failover::propose(state, group.node_id, &group.volumes),
         group.lease(state),

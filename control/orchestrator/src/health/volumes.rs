@@ -20,12 +20,12 @@ pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
         .tasks
         .marked(By::Waiting)
         .map(|task| VolumeGroup::for_task(state, task));
-    let doubtful = state.volumes.values().filter(|record| {
+    let suspect = state.volumes.values().filter(|record| {
         lookup::newer_replica(record).is_some()
             || record.state().is_unavailable() && lookup::live_tasks(state, record).next().is_some()
     });
     let mut found = BTreeMap::new();
-    for group in pending.chain(doubtful.map(|record| VolumeGroup::for_volume(state, record))) {
+    for group in pending.chain(suspect.map(|record| VolumeGroup::for_volume(state, record))) {
         if let Some((record, reason)) = placement::failed_precondition(&group) {
             found.insert(object_name(record), blocked_finding(&group, record, reason, now));
         }

@@ -50,7 +50,8 @@ impl NetworkAddresses {
             .get(network_id)
             .into_iter()
             .flat_map(|network| &network.ipam);
-        let own = configs.flat_map(|config| [&config.gateway].into_iter().chain(config.reserved.values()));
+        let reserved =
+            configs.flat_map(|config| [&config.gateway].into_iter().chain(config.reserved.values()));
         let vips = state
             .services
             .by(By::Network, network_id)
@@ -72,7 +73,10 @@ impl NetworkAddresses {
             .flat_map(|on| &on.addresses);
         let allocated = vips.chain(attached).map(|address| address.ip());
         let mut addresses = NetworkAddresses {
-            used: own.filter_map(|text| parse_ip(text)).chain(allocated).collect(),
+            used: reserved
+                .filter_map(|text| parse_ip(text))
+                .chain(allocated)
+                .collect(),
             ..NetworkAddresses::default()
         };
         // Recently freed addresses are added last, because an address that has already been reused must count
@@ -82,7 +86,7 @@ impl NetworkAddresses {
             .in_network(network_id)
             .filter(|(_, entry)| entry.until > now)
         {
-            if entry.is_held() {
+            if entry.is_reserved() {
                 addresses.take(address.addr());
             } else {
                 addresses.quarantine(address.addr(), entry.until);
@@ -198,8 +202,9 @@ impl AddressAllocator {
         }
         let (address, subnet) = addresses.queue.iter().find_map(|(_, address)| {
             let mut subnets = subnets.iter();
-            let home = subnets.find(|(subnet, pool)| pool.contains(address) && is_host(subnet, *address));
-            Some((*address, home?.0))
+            let containing =
+                subnets.find(|(subnet, pool)| pool.contains(address) && is_host(subnet, *address));
+            Some((*address, containing?.0))
         })?;
         addresses.take(address);
         IpNet::new(address, subnet.prefix_len()).ok().map(Address::from)
@@ -218,7 +223,7 @@ impl AddressAllocator {
             let range = config.range.parse().unwrap_or(subnet);
             let within = |net: &IpNet| used.iter().filter(|a| net.contains(*a)).count() as u64;
             // Counts the network and broadcast addresses, which no endpoint can have.
-            let own = |net: &IpNet| {
+            let reserved_count = |net: &IpNet| {
                 let ends = [subnet.network(), subnet.broadcast()];
                 ends.iter()
                     .filter(|a| net.contains(*a) && !is_host(&subnet, **a) && !used.contains(a))
@@ -229,8 +234,8 @@ impl AddressAllocator {
                 .unwrap_or(u64::MAX);
             Some(Usage {
                 subnet: config.subnet.clone(),
-                used: within(&subnet) + own(&subnet),
-                free: size.saturating_sub(within(&range) + own(&range)),
+                used: within(&subnet) + reserved_count(&subnet),
+                free: size.saturating_sub(within(&range) + reserved_count(&range)),
             })
         };
         network.ipam.iter().filter_map(subnet_usage).collect()

@@ -114,9 +114,9 @@ fn parse_network(text: &str) -> Result<IpNet, String> {
         })?,
     };
     if network.trunc() != network {
-        let meant = network.trunc();
+        let truncated = network.trunc();
         let address = network.addr();
-        return Err(format!("'{text}' is no network: write {meant} or {address}"));
+        return Err(format!("'{text}' is no network: write {truncated} or {address}"));
     }
     match network.addr() {
         IpAddr::V6(address) if is_mapped(address) => Err(format!(

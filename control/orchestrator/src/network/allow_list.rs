@@ -38,8 +38,8 @@ pub fn carry_over(old: &Labels, new: &mut Labels) {
     let keys = [LABEL, KEEP_LABEL];
     let should_keep = labels::flag(old, KEEP_LABEL) == Some(true) && old.contains_key(LABEL);
     if should_keep && !keys.iter().any(|key| new.contains_key(*key)) {
-        let kept = old.iter().filter(|(key, _)| keys.contains(&key.as_str()));
-        new.extend(kept.map(|(key, value)| (key.clone(), value.clone())));
+        let carried = old.iter().filter(|(key, _)| keys.contains(&key.as_str()));
+        new.extend(carried.map(|(key, value)| (key.clone(), value.clone())));
     }
 }
 
@@ -145,7 +145,7 @@ pub fn service_overrides(state: &ClusterState) -> Vec<ServiceAllowList<'_>> {
         })
     });
     let mut services: Vec<ServiceAllowList> = services.collect();
-    services.sort_by_key(|own| own.service);
+    services.sort_by_key(|list| list.service);
     services
 }
 

@@ -16,33 +16,33 @@ pub const CUT_OFF_WARNING: &str =
 pub const SPLIT_WARNING: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect says why)";
 
 /// Returns the nodes that the node with index `local` tests. A worker tests its neighbours and all managers. A manager tests all nodes. If A tests B, then B also tests A.
-pub fn test_peers(own: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let mut partners: BTreeSet<u32> = if managers.contains(&own) {
+pub fn test_peers(local: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
+    let mut peers: BTreeSet<u32> = if managers.contains(&local) {
         nodes.clone()
     } else {
         let after = nodes
-            .range(own..)
-            .filter(|node| **node != own)
-            .chain(nodes.range(..own));
+            .range(local..)
+            .filter(|node| **node != local)
+            .chain(nodes.range(..local));
         let before = nodes
-            .range(..own)
+            .range(..local)
             .rev()
-            .chain(nodes.range(own..).rev().filter(|node| **node != own));
+            .chain(nodes.range(local..).rev().filter(|node| **node != local));
         let near = after
             .take(NEIGHBOURS_PER_SIDE)
             .chain(before.take(NEIGHBOURS_PER_SIDE));
         near.chain(managers.intersection(nodes)).copied().collect()
     };
-    partners.remove(&own);
-    partners
+    peers.remove(&local);
+    peers
 }
 
 /// Returns the nodes directly before and after `local` in index order, wrapping around at the ends. Both are among its [`test_peers`].
-pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let after = nodes.range(own + 1..).next().or(nodes.first());
-    let before = nodes.range(..own).next_back().or(nodes.last());
+pub fn neighbours(local: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
+    let after = nodes.range(local + 1..).next().or(nodes.first());
+    let before = nodes.range(..local).next_back().or(nodes.last());
     let near = after.into_iter().chain(before).copied();
-    near.filter(|node| *node != own).collect()
+    near.filter(|node| *node != local).collect()
 }
 
 /// Returns each ready node whose `is_isolated` flag must change, with the new value. `reports` has one entry for each reporting node, by id. The entry lists the indexes of the unreachable nodes. A node's flag changes only after test results are known for at least half of its [`test_peers`].
@@ -75,19 +75,17 @@ pub fn cut_off_changes(
 
 /// Whether the network fails between the node and most of the nodes that it tests. Returns `None` if too few
 /// results are known.
-fn is_cut_off(node: u32, partners: &BTreeSet<u32>, reports: &BTreeMap<u32, &BTreeSet<u32>>) -> Option<bool> {
-    let reports_unreachable = |one: u32, other: u32| reports.get(&one).map(|cut| cut.contains(&other));
-    let mut known = 0;
+fn is_cut_off(node: u32, peers: &BTreeSet<u32>, reports: &BTreeMap<u32, &BTreeSet<u32>>) -> Option<bool> {
+    let reports_unreachable =
+        |reporter: u32, other: u32| reports.get(&reporter).map(|cut| cut.contains(&other));
+    let mut tested = 0;
     let mut broken = 0;
-    for &partner in partners {
-        let both = [
-            reports_unreachable(node, partner),
-            reports_unreachable(partner, node),
-        ];
-        known += usize::from(both.iter().any(Option::is_some));
+    for &peer in peers {
+        let both = [reports_unreachable(node, peer), reports_unreachable(peer, node)];
+        tested += usize::from(both.iter().any(Option::is_some));
         broken += usize::from(both.contains(&Some(true)));
     }
-    (2 * known >= partners.len()).then_some(2 * broken > partners.len())
+    (2 * tested >= peers.len()).then_some(2 * broken > peers.len())
 }
 
 /// Whether most nodes seem to be cut off. The scheduler then ignores `is_isolated`, because no single node is at fault and tasks must run somewhere.

@@ -148,13 +148,13 @@ pub fn client_addresses(labels: &Labels) -> Vec<Address> {
 
 /// Builds the zone and service data that every node receives. The result is empty if the swarm has no zone.
 pub fn assignments(state: &ClusterState) -> Assignments {
-    let mut items = Assignments::default();
+    let mut assignments = Assignments::default();
     let zones = zones(state);
     if zones.is_empty() {
-        return items;
+        return assignments;
     }
     for name in zones {
-        items.put(ZoneAssignment { name });
+        assignments.put(ZoneAssignment { name });
     }
     let is_strict = is_strict(state);
     for service in state.services.values() {
@@ -162,10 +162,10 @@ pub fn assignments(state: &ClusterState) -> Assignments {
         if service.ports.is_empty() && labels.is_empty() {
             continue;
         }
-        let hosted =
+        let is_host_port =
             |port: &&PortConfig| port.publish_mode() == PublishMode::Host && port.published_port != 0;
-        let host_ports = service.ports.iter().filter(hosted);
-        items.put(ServiceDnsAssignment {
+        let host_ports = service.ports.iter().filter(is_host_port);
+        assignments.put(ServiceDnsAssignment {
             service_id: service.id.clone(),
             names: dns_names(&service.spec),
             host_ports: host_ports.cloned().collect(),
@@ -174,7 +174,7 @@ pub fn assignments(state: &ClusterState) -> Assignments {
             labels,
         });
     }
-    items
+    assignments
 }
 
 /// The sorted indexes of the nodes on which a task of the service accepts new connections.

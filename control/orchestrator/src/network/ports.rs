@@ -22,12 +22,12 @@ pub fn check_port_limit(state: &ClusterState, spec: &ServiceSpec, id: &str) -> R
     };
     for (protocol, name) in [(Protocol::Tcp, "TCP"), (Protocol::Udp, "UDP")] {
         let requested = count(&endpoint.ports, protocol);
-        let had = state
+        let current = state
             .services
             .get(id)
-            .map_or(0, |own| count(&own.ports, protocol));
+            .map_or(0, |existing| count(&existing.ports, protocol));
         // Most updates add no port, and need no scan of all services.
-        if requested <= had {
+        if requested <= current {
             continue;
         }
         let others = state.services.values().filter(|service| service.id != id);

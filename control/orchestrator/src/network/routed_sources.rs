@@ -22,8 +22,8 @@ const RESERVED_RANGES: [Ipv4Net; 4] = [
     Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 3),
 ];
 
-pub fn overlaps(one: IpNet, other: IpNet) -> bool {
-    one.contains(&other) || other.contains(&one)
+pub fn overlaps(network: IpNet, other: IpNet) -> bool {
+    network.contains(&other) || other.contains(&network)
 }
 
 fn parse(text: &str) -> Result<Vec<Address>, String> {

@@ -28,7 +28,7 @@ struct FreeResources {
 /// anyway, and paused nodes keep their tasks. Checks resources only if `check_resources` is set, because a
 /// node can become overbooked only when the node itself changes.
 pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_resources: bool) {
-    let mut left: BTreeMap<&str, FreeResources> = BTreeMap::new();
+    let mut free: BTreeMap<&str, FreeResources> = BTreeMap::new();
     let mut parsed: BTreeMap<(&str, u64), Option<Vec<Constraint>>> = BTreeMap::new();
     for task in oldest_first(round, services) {
         let is_active = |node: &&Node| node.spec.availability() == Availability::Active;
@@ -44,8 +44,8 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_res
                 || task.volume_node == node.id && local::is_unpinned(round.state, task, all, node)
         });
         let mut fits = || {
-            let left = left.entry(&node.id).or_insert_with(|| FreeResources::new(node));
-            left.take(task)
+            let free = free.entry(&node.id).or_insert_with(|| FreeResources::new(node));
+            free.take(task)
         };
         if !met || check_resources && !fits() {
             round.touched.insert(&task.id);
@@ -75,7 +75,7 @@ fn constraints_of(spec: &TaskSpec) -> &[String] {
 /// Lists the assigned, unfinished tasks that should run and have a reservation or a constraint. The oldest task comes first.
 fn oldest_first<'a>(round: &Round<'a, '_>, services: &Services<'a>) -> Vec<&'a Task> {
     let needs_check = |task: &&Task| {
-        is_wanted(task)
+        should_run(task)
             && task.status.state >= TaskState::Assigned as i32
             && !has_ended(task)
             && !is_evicted(task)

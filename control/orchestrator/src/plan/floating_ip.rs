@@ -45,16 +45,16 @@ pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
         })
         .collect();
     ranked.sort_by_key(|r| r.address.index);
-    let firsts = spread(&ranked);
-    let mut seconds: BTreeMap<(u32, u32), usize> = BTreeMap::new();
-    for (ranked, first) in ranked.iter_mut().zip(&firsts) {
+    let primaries = spread(&ranked);
+    let mut secondary_counts: BTreeMap<(u32, u32), usize> = BTreeMap::new();
+    for (ranked, first) in ranked.iter_mut().zip(&primaries) {
         ranked.keep_owners(*first);
         if let [first, second, ..] = ranked.owners.as_slice() {
-            *seconds.entry((*first, *second)).or_default() += 1;
+            *secondary_counts.entry((*first, *second)).or_default() += 1;
         }
     }
     for ranked in &mut ranked {
-        ranked.append_candidates(&mut seconds);
+        ranked.append_candidates(&mut secondary_counts);
     }
     let ranks = ranked.into_iter().map(|r| IngressRank {
         id: r.address.id.clone(),
@@ -76,11 +76,11 @@ fn spread(ranked: &[Ranking]) -> Vec<Option<u32>> {
     for node in ranked.iter().flat_map(|r| &r.candidates.all) {
         load.insert(node.index, 0);
     }
-    let mut firsts: Vec<Option<u32>> = ranked.iter().map(|r| r.current_primary()).collect();
-    for first in firsts.iter().flatten() {
+    let mut primaries: Vec<Option<u32>> = ranked.iter().map(|r| r.current_primary()).collect();
+    for first in primaries.iter().flatten() {
         *load.entry(*first).or_default() += 1;
     }
-    for (ranked, first) in ranked.iter().zip(&mut firsts) {
+    for (ranked, first) in ranked.iter().zip(&mut primaries) {
         if first.is_none() {
             let chosen = ranked.least_loaded(&load);
             *first = chosen;
@@ -89,17 +89,17 @@ fn spread(ranked: &[Ranking]) -> Vec<Option<u32>> {
             }
         }
     }
-    even_out(ranked, &mut firsts, &mut load);
-    firsts
+    balance(ranked, &mut primaries, &mut load);
+    primaries
 }
 
 /// Balances the addresses. An address moves if an eligible node has at least two fewer addresses than the
 /// current node. Prefers an address that moves anyway, then the newest address. Each move narrows the gap
 /// between two nodes, so the loop ends.
-fn even_out(ranked: &[Ranking], firsts: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
+fn balance(ranked: &[Ranking], primaries: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
         let load_of = |node: u32| load.get(&node).copied().unwrap_or(0);
-        let moves = ranked.iter().zip(firsts.iter()).enumerate();
+        let moves = ranked.iter().zip(primaries.iter()).enumerate();
         let moves =
             moves.filter(|(_, (r, first))| !(r.is_sticky && r.address.owners.first() == first.as_ref()));
         let moves = moves.filter_map(|(nth, (r, first))| {
@@ -107,13 +107,13 @@ fn even_out(ranked: &[Ranking], firsts: &mut [Option<u32>], load: &mut BTreeMap<
             let to = r.least_loaded(load)?;
             (load_of(from) >= load_of(to) + 2).then_some((nth, from, to))
         });
-        let moves_anyway = |nth: usize| ranked[nth].address.owners.first() != firsts[nth].as_ref();
+        let moves_anyway = |nth: usize| ranked[nth].address.owners.first() != primaries[nth].as_ref();
         let best =
             moves.max_by_key(|(nth, from, to)| (load_of(*from) - load_of(*to), moves_anyway(*nth), *nth));
         let Some((nth, from, to)) = best else {
             return;
         };
-        firsts[nth] = Some(to);
+        primaries[nth] = Some(to);
         *load.entry(from).or_default() -= 1;
         *load.entry(to).or_default() += 1;
     }
@@ -143,14 +143,14 @@ impl Ranking<'_> {
     /// come before the others.
     fn keep_owners(&mut self, first: Option<u32>) {
         let previous = self.address.owners.iter().copied();
-        let (may, others): (Vec<u32>, Vec<u32>) = previous
+        let (preferred, others): (Vec<u32>, Vec<u32>) = previous
             .filter(|owner| Some(*owner) != first && self.may_own(*owner))
             .partition(|owner| self.may_be_first(*owner));
-        self.owners = first.into_iter().chain(may).chain(others).collect();
+        self.owners = first.into_iter().chain(preferred).chain(others).collect();
     }
 
     /// Appends the remaining candidates to the ranking. Nodes that may be ranked first precede the others. The second node takes over when the first node dies. So addresses with the same first node get different second nodes, if possible.
-    fn append_candidates(&mut self, seconds: &mut BTreeMap<(u32, u32), usize>) {
+    fn append_candidates(&mut self, secondary_counts: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;
         };
@@ -159,16 +159,16 @@ impl Ranking<'_> {
         // Sort by node index, starting after the first owner and wrapping around.
         new.sort_by_key(|node| (*node < first, *node));
         if self.owners.len() == 1 {
-            let taken = |node: &u32| seconds.get(&(first, *node)).copied().unwrap_or(0);
+            let taken = |node: &u32| secondary_counts.get(&(first, *node)).copied().unwrap_or(0);
             new.sort_by_key(|node| (!self.may_be_first(*node), taken(node)));
             if let Some(second) = new.first() {
-                *seconds.entry((first, *second)).or_default() += 1;
+                *secondary_counts.entry((first, *second)).or_default() += 1;
             }
         }
         self.owners.extend(new);
-        let (may, others): (Vec<u32>, Vec<u32>) =
+        let (preferred, others): (Vec<u32>, Vec<u32>) =
             self.owners.iter().partition(|owner| self.may_be_first(**owner));
-        self.owners = may.into_iter().chain(others).take(MAX_OWNERS).collect();
+        self.owners = preferred.into_iter().chain(others).take(MAX_OWNERS).collect();
     }
 }
 
@@ -186,10 +186,10 @@ fn select_observers(state: &ClusterState, current: &[u32]) -> Vec<u32> {
         .map(|n| (n.index, n.state() == NodeState::Ready))
         .collect();
     nodes.sort_unstable();
-    let is_known = |(node, _): &(u32, bool)| current.contains(node);
-    let (present, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(is_known);
+    let is_current = |(node, _): &(u32, bool)| current.contains(node);
+    let (present, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(is_current);
     let (alive, unreachable): (Vec<_>, Vec<_>) = present.into_iter().partition(|(_, ready)| *ready);
-    let kept = if alive.len() > unreachable.len() {
+    let retained = if alive.len() > unreachable.len() {
         Vec::new()
     } else {
         unreachable
@@ -197,13 +197,13 @@ fn select_observers(state: &ClusterState, current: &[u32]) -> Vec<u32> {
     let new = others.into_iter().filter(|(_, ready)| *ready);
     let mut observers: Vec<u32> = alive
         .into_iter()
-        .chain(kept)
+        .chain(retained)
         .chain(new)
         .map(|(node, _)| node)
         .collect();
     observers.truncate(match observers.len() {
         few @ 0..=2 => few,
-        many => (many - 1 + many % 2).min(MAX_OBSERVERS),
+        count => (count - 1 + count % 2).min(MAX_OBSERVERS),
     });
     observers.sort_unstable();
     observers

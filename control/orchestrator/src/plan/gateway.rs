@@ -18,26 +18,26 @@ pub fn connect(round: &mut Round<'_, '_>) {
     let tasks = state.tasks.by(By::Service, &service.id);
     let tasks: Vec<&Task> = tasks
         .map(|task| &**task)
-        .filter(|task| is_wanted(task) && holds_addresses(task))
+        .filter(|task| should_run(task) && holds_addresses(task))
         .collect();
     let routed = required_networks(state);
-    let is_kept = |id: &str| {
+    let is_needed = |id: &str| {
         state.networks.get(id).is_some_and(|network| network.spec.ingress) || is_network_in_use(state, id)
     };
-    let mut kept = BTreeMap::new();
-    let mut book = None;
+    let mut needed_cache = BTreeMap::new();
+    let mut allocator = None;
     for task in tasks {
-        let own = task.networks.iter().map(|network| network.network_id.as_str());
-        let present: BTreeSet<&str> = own.clone().collect();
+        let attached = task.networks.iter().map(|network| network.network_id.as_str());
+        let present: BTreeSet<&str> = attached.clone().collect();
         let missing = routed.difference(&present);
         // Skip a network that has no free address. Otherwise every round would plan the same step.
         let joined = missing.filter(|id| {
-            let book = book.get_or_insert_with(|| AddressAllocator::new(state, round.now));
+            let allocator = allocator.get_or_insert_with(|| AddressAllocator::new(state, round.now));
             let network = state.networks.get(**id);
-            network.is_some_and(|network| book.allocate(network).is_some())
+            network.is_some_and(|network| allocator.allocate(network).is_some())
         });
         let joined: Vec<String> = joined.map(ToString::to_string).collect();
-        let left = own.filter(|id| !*kept.entry(*id).or_insert_with(|| is_kept(id)));
+        let left = attached.filter(|id| !*needed_cache.entry(*id).or_insert_with(|| is_needed(id)));
         let left: Vec<String> = left.map(str::to_string).collect();
         if !joined.is_empty() || !left.is_empty() {
             let id = task.id.clone();

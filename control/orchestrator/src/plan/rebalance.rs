@@ -47,13 +47,13 @@ pub fn rebalance<'a>(
             .values()
             .flatten()
             .copied()
-            .filter(|t| is_wanted(t))
+            .filter(|t| should_run(t))
             .collect();
         let Some(first) = tasks.first() else { continue };
         let filters = TaskFilters::new(round.state, first, &failures);
         let crowded = crowded_node(&filters, &nodes);
-        let leaves = tasks.into_iter().rfind(|t| Some(t.node_id.as_str()) == crowded);
-        if let Some(task) = leaves {
+        let task_to_move = tasks.into_iter().rfind(|t| Some(t.node_id.as_str()) == crowded);
+        if let Some(task) = task_to_move {
             round.create(CreateTask {
                 service_id: service.id.clone(),
                 slot: task.slot,
@@ -75,11 +75,11 @@ fn is_stable<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<
             && !round.touched.contains(task.id.as_str())
             && is_up_to_date(service, task, round.node(task))
     };
-    let wanted = slots.values().flatten().filter(|t| is_wanted(t));
-    let settled = wanted.clone().filter(|t| is_settled(t)).count() as u64;
-    let stopping = slots.values().flatten().any(|t| !is_wanted(t) && !has_ended(t));
+    let desired = slots.values().flatten().filter(|t| should_run(t));
+    let settled = desired.clone().filter(|t| is_settled(t)).count() as u64;
+    let stopping = slots.values().flatten().any(|t| !should_run(t) && !has_ended(t));
     let replicas = replicas_of(&service.spec);
-    if settled != replicas || wanted.count() as u64 != replicas || stopping {
+    if settled != replicas || desired.count() as u64 != replicas || stopping {
         return false;
     }
     let failed = slots
@@ -127,14 +127,12 @@ fn crowded_node<'a>(filters: &TaskFilters, nodes: &'a [NodeInfo]) -> Option<&'a 
         let parent = parents.entry((above.len(), above)).or_default();
         parent.max = parent.max.max(Some((*tasks, name)));
         if *fits {
-            parent.min = Some(parent.min.map_or(*tasks, |least| least.min(*tasks)));
+            parent.min = Some(parent.min.map_or(*tasks, |min| min.min(*tasks)));
         }
     }
-    let uneven = parents.iter().find(|(_, b)| {
-        b.min
-            .zip(b.max)
-            .is_some_and(|(least, (most, _))| most >= least + 2)
-    });
+    let uneven = parents
+        .iter()
+        .find(|(_, b)| b.min.zip(b.max).is_some_and(|(min, (max, _))| max >= min + 2));
     let ((depth, path), _) = uneven?;
     let mut path = path.to_vec();
     let mut depth = *depth;

@@ -96,7 +96,7 @@ pub fn is_delayed(round: &Round, task: &Task, reason: ReplaceReason) -> bool {
 /// old task has stopped.
 pub fn is_blocked(round: &Round, slot: &[&Task]) -> bool {
     slot.iter()
-        .any(|t| !is_wanted(t) && !has_ended(t) && is_assigned(t) && round.state.may_run(&t.node_id))
+        .any(|t| !should_run(t) && !has_ended(t) && is_assigned(t) && round.state.may_run(&t.node_id))
 }
 
 /// Starts each READY task once its restart delay is over and its predecessor has stopped. The task's desired
@@ -111,12 +111,12 @@ pub fn start_waiting<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
             if task.start_not_before > round.now {
                 round.wake_at(task.start_not_before);
             } else if !is_blocked(round, slot) {
-                let goal = if task.job_iteration.is_some() {
+                let desired = if task.job_iteration.is_some() {
                     TaskState::Complete
                 } else {
                     TaskState::Running
                 };
-                round.set_desired_state(task, goal);
+                round.set_desired_state(task, desired);
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::scheduler::decision_tree::{DecisionTree, NodeRank};
 use crate::scheduler::filter::{Filter, TaskFilters};
 use crate::scheduler::loads::Loads;
 use crate::scheduler::node_info::NodeInfo;
-use crate::state::{By, ClusterState, is_wanted};
+use crate::state::{By, ClusterState, should_run};
 use crate::volume_data::local;
 use crate::volume_data::records::lookup;
 
@@ -35,8 +35,8 @@ pub(super) fn schedule<'a>(
         return;
     }
     // Imported tasks that are pinned go first, so that other tasks do not take the resources of their nodes.
-    let is_free = |task: &Task| imported_services::pinned_node(round.state, task).is_none();
-    pending.sort_by_cached_key(|t| (is_free(t), t.meta.created_at, &t.service_id, t.slot, &t.id));
+    let is_unpinned = |task: &Task| imported_services::pinned_node(round.state, task).is_none();
+    pending.sort_by_cached_key(|t| (is_unpinned(t), t.meta.created_at, &t.service_id, t.slot, &t.id));
     let mut loads = loads.updated(round.state);
     let failures = failures.by_version(round.now);
     for tasks in groups(round.state, pending) {
@@ -64,7 +64,7 @@ pub(super) fn schedule<'a>(
 /// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest group comes first. Tasks whose volumes or data nodes differ are put in separate groups, because they may fit different nodes.
 fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>> {
     let mut groups: Vec<Vec<&Task>> = Vec::new();
-    let mut numbers = BTreeMap::new();
+    let mut group_indexes = BTreeMap::new();
     for task in pending {
         let records = lookup::task_records(state, task)
             .into_iter()
@@ -74,7 +74,7 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
             local::task_volumes(state, task),
             Vec::from_iter(records),
         );
-        let number: usize = *numbers
+        let number: usize = *group_indexes
             .entry((
                 &task.service_id,
                 task.spec_version,
@@ -200,19 +200,19 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
 fn would_share_data(state: &ClusterState, task: &Task, node_id: &str) -> bool {
     let is_predecessor = |old: &Task| {
         let is_same_slot = old.slot == task.slot && old.service.name == task.service.name;
-        is_same_slot && !is_wanted(old)
+        is_same_slot && !should_run(old)
     };
     let starts_at_once = task.desired_state > TaskState::Ready as i32;
     starts_at_once && !task.preassigned && state.tasks.by(By::LiveOn, node_id).any(|old| is_predecessor(old))
 }
 
-fn rank(filters: &TaskFilters, info: &NodeInfo, number: usize) -> NodeRank {
+fn rank(filters: &TaskFilters, info: &NodeInfo, index: usize) -> NodeRank {
     NodeRank {
         penalty: filters.penalty(info.node),
         free_share: if filters.packed { info.free_share() } else { 0 },
         service_tasks: info.service_tasks(filters.service_id),
         tasks: info.tasks,
-        index: number,
+        index,
     }
 }
 

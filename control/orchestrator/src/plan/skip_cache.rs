@@ -162,13 +162,13 @@ impl DirtyServices<'_> {
     }
 }
 
-fn has_same_settings(before: &ClusterState, now: &ClusterState) -> bool {
-    let cluster = match (&before.cluster, &now.cluster) {
-        (Some(before), Some(now)) => Arc::ptr_eq(before, now),
-        (before, now) => before.is_none() && now.is_none(),
+fn has_same_settings(before: &ClusterState, after: &ClusterState) -> bool {
+    let cluster = match (&before.cluster, &after.cluster) {
+        (Some(before), Some(after)) => Arc::ptr_eq(before, after),
+        (before, after) => before.is_none() && after.is_none(),
     };
     // A new network affects no existing service.
-    let mut networks = before.networks.changes_to(&now.networks);
+    let mut networks = before.networks.changes_to(&after.networks);
     cluster && networks.all(|(_, old, _)| old.is_none())
 }
 

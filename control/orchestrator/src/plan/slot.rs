@@ -13,7 +13,7 @@ use crate::task_diff::is_up_to_date;
 #[derive(Clone, Copy)]
 pub enum SlotState<'a> {
     /// The current task stays.
-    Kept(&'a Task),
+    Unchanged(&'a Task),
     /// The current task must stop, and a new task replaces it.
     Replaced(&'a Task, ReplaceReason),
     /// The task has ended, and its restart policy does not allow a replacement. The task keeps the slot until
@@ -26,18 +26,20 @@ pub enum SlotState<'a> {
 impl<'a> SlotState<'a> {
     pub fn task(&self) -> Option<&'a Task> {
         match self {
-            SlotState::Kept(task) | SlotState::Replaced(task, _) | SlotState::Finished(task) => Some(task),
+            SlotState::Unchanged(task) | SlotState::Replaced(task, _) | SlotState::Finished(task) => {
+                Some(task)
+            }
             SlotState::Vacant => None,
         }
     }
 }
 
 pub fn slot_state<'a>(round: &Round<'a, '_>, service: &Service, slot: &[&'a Task]) -> SlotState<'a> {
-    if let Some(wanted) = current_task(round, service, slot) {
-        return match restart::replace_reason(round, wanted) {
-            None => SlotState::Kept(wanted),
-            Some(_) if !restart::should_restart(wanted, slot) => SlotState::Finished(wanted),
-            Some(reason) => SlotState::Replaced(wanted, reason),
+    if let Some(current) = current_task(round, service, slot) {
+        return match restart::replace_reason(round, current) {
+            None => SlotState::Unchanged(current),
+            Some(_) if !restart::should_restart(current, slot) => SlotState::Finished(current),
+            Some(reason) => SlotState::Replaced(current, reason),
         };
     }
     let newest = slot.last().filter(|t| t.desired_state < TaskState::Remove as i32);
@@ -50,25 +52,25 @@ pub fn slot_state<'a>(round: &Round<'a, '_>, service: &Service, slot: &[&'a Task
 /// Picks the slot's main task among those that should run. Prefers an up-to-date task, then a healthy running
 /// task, then the newest.
 fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&'a Task> {
-    let wanted = || slot.iter().copied().filter(|t| is_wanted(t));
-    if wanted().count() < 2 {
-        return wanted().next();
+    let desired = || slot.iter().copied().filter(|t| should_run(t));
+    if desired().count() < 2 {
+        return desired().next();
     }
     // During a move to another node, the new task is preferred over the old task.
-    let leaves = |task: &Task| {
-        wanted().any(|t| t.is_rebalance && t.id != task.id && t.meta.created_at >= task.meta.created_at)
+    let is_moving_away = |task: &Task| {
+        desired().any(|t| t.is_rebalance && t.id != task.id && t.meta.created_at >= task.meta.created_at)
     };
-    let clean = |task: &&Task| is_up_to_date(service, task, round.node(task)) && !leaves(task);
-    wanted()
-        .rfind(|t| clean(t) && serves(round, t))
-        .or_else(|| wanted().rfind(clean))
-        .or_else(|| wanted().next_back())
+    let is_preferred = |task: &&Task| is_up_to_date(service, task, round.node(task)) && !is_moving_away(task);
+    desired()
+        .rfind(|t| is_preferred(t) && serves(round, t))
+        .or_else(|| desired().rfind(is_preferred))
+        .or_else(|| desired().next_back())
 }
 
 /// Shuts down all tasks in the slot except `current`. A healthy running task is kept until `current` is
 /// running and healthy too.
 pub fn shut_down_others<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], current: &Task) {
-    for task in slot.iter().filter(|t| is_wanted(t) && t.id != current.id) {
+    for task in slot.iter().filter(|t| should_run(t) && t.id != current.id) {
         if serves(round, current) || !serves(round, task) {
             round.set_desired_state(task, TaskState::Shutdown);
         }
@@ -83,7 +85,7 @@ fn is_served(round: &Round, slot: &[&Task], current: &Task) -> bool {
 /// Whether the task is running and healthy, and does not have to stop.
 pub fn serves(round: &Round, task: &Task) -> bool {
     let runs = task.status.state == TaskState::Running as i32 && !task.status.unhealthy;
-    is_wanted(task) && runs && restart::replace_reason(round, task).is_none()
+    should_run(task) && runs && restart::replace_reason(round, task).is_none()
 }
 
 pub fn remove<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {

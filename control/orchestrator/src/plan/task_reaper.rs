@@ -98,8 +98,8 @@ fn prune_history<'a>(
         let is_new = update != 0 && update == task.update;
         // A completed job task normally stays as the record that its slot is done. It may be removed if it belongs to an earlier run of the job.
         let is_done = is_completed(task) && task.job_iteration != service.job.map(|job| job.iteration);
-        let past = is_done || !is_wanted(task) && (has_ended(task) || !is_assigned(task));
-        if is_new || !past || task.desired_state >= TaskState::Remove as i32 {
+        let is_history = is_done || !should_run(task) && (has_ended(task) || !is_assigned(task));
+        if is_new || !is_history || task.desired_state >= TaskState::Remove as i32 {
             continue;
         }
         surplus -= 1;
@@ -113,7 +113,7 @@ fn prune_history<'a>(
 
 fn orphan_lost_tasks<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
     let tasks = services.slots().flat_map(|(_, slot)| slot);
-    for task in tasks.filter(|t| !has_ended(t) && !is_wanted(t)) {
+    for task in tasks.filter(|t| !has_ended(t) && !should_run(t)) {
         let Some(node) = round.node(task).filter(|n| n.state() == NodeState::Down) else {
             continue;
         };

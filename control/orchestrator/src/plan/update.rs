@@ -92,15 +92,16 @@ impl<'a> Update<'a> {
         let tasks = slots.values().flatten().copied();
         update.new_tasks = tasks.clone().filter(|t| update.is_new(t)).collect();
         if update.config.order() == UpdateOrder::StartFirst {
-            let ends = |task: &&Task| task.withdrawn_at != 0 && !has_ended(task);
-            update.draining = tasks.filter(ends).collect();
+            let is_draining = |task: &&Task| task.withdrawn_at != 0 && !has_ended(task);
+            update.draining = tasks.filter(is_draining).collect();
         }
         for (key, state) in states {
             let Some(task) = state.task() else { continue };
             let slot = tasks_at(slots, *key);
             if update.is_due(round, slot, task) {
                 update.outdated.push(task);
-            } else if matches!(state, SlotState::Kept(_) | SlotState::Replaced(..)) && is_awaited(slot, task)
+            } else if matches!(state, SlotState::Unchanged(_) | SlotState::Replaced(..))
+                && is_awaited(slot, task)
             {
                 update.waiting.push(task);
             }
@@ -143,13 +144,13 @@ impl<'a> Update<'a> {
     /// Whether a task of this update had to stop before its monitor time was over, although the task had not
     /// failed.
     fn is_lost(&self, round: &Round, new: &Task) -> bool {
-        let left_at = match restart::replace_reason(round, new) {
-            _ if !is_wanted(new) => new.stop_requested_at,
+        let stopped_at = match restart::replace_reason(round, new) {
+            _ if !should_run(new) => new.stop_requested_at,
             Some(_) => round.now,
             None => return false,
         };
-        let watched_until = new.ran_at.saturating_add(rollout::monitor(&self.config));
-        new.failed_at == 0 && (new.ran_at == 0 || left_at < watched_until)
+        let monitored_until = new.ran_at.saturating_add(rollout::monitor(&self.config));
+        new.failed_at == 0 && (new.ran_at == 0 || stopped_at < monitored_until)
     }
 
     /// Begins an update if the service needs one. Returns true if the update has failed and is now paused or
@@ -245,12 +246,12 @@ impl<'a> Update<'a> {
             return true;
         };
         let monitor = rollout::monitor(&self.config);
-        let watched = if self.config.delay >= monitor {
+        let monitor_time = if self.config.delay >= monitor {
             self.config.delay.saturating_add(MONITOR_MARGIN)
         } else {
             monitor
         };
-        let until = last.saturating_add(watched);
+        let until = last.saturating_add(monitor_time);
         if until > round.now {
             round.wake_at(until);
         }

@@ -51,7 +51,7 @@ pub fn advance(round: &mut Round) {
             None => {}
         }
     }
-    for job in local::swaps(state) {
+    for job in local::swapping_jobs(state) {
         stop_tasks(round, &job.node_id, &job.volumes);
     }
     for record in state.volumes.marked(By::Moved) {
@@ -64,7 +64,7 @@ pub fn advance(round: &mut Round) {
         }
     }
     // Recover a volume only if a task needs it: somebody may have pruned it to free disk space.
-    let is_waiting = |task: &Task| is_wanted(task) && task.status.state() < TaskState::Running;
+    let is_waiting = |task: &Task| should_run(task) && task.status.state() < TaskState::Running;
     for record in state.volumes.marked(By::Unavailable) {
         if lookup::live_tasks(state, record).any(is_waiting)
             && matches!(
@@ -102,8 +102,8 @@ fn next_phase(state: &ClusterState, volume_move: &VolumeMove) -> Option<MovePhas
 /// pass has the disk and the network to itself.
 fn is_first_in_queue(state: &ClusterState, volume_move: &VolumeMove) -> bool {
     let all = state.volume_moves.values();
-    let open = all.filter(|other| other.from == volume_move.from && !other.phase().is_decided());
-    let first = open.min_by_key(|other| {
+    let unfinished = all.filter(|other| other.from == volume_move.from && !other.phase().is_decided());
+    let first = unfinished.min_by_key(|other| {
         (
             other.phase() == MovePhase::Waiting,
             other.meta.created_at,
@@ -160,7 +160,7 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
 fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [String]) {
     let state = round.state;
     for task in local::live_users(state, node_id, names)
-        .filter(|task| is_wanted(task) && task.job_iteration.is_none())
+        .filter(|task| should_run(task) && task.job_iteration.is_none())
     {
         let service = state.services.get(&task.service_id);
         let Some(service) = service.filter(|_| !round.touched.contains(task.id.as_str())) else {
@@ -173,7 +173,7 @@ fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [Strin
         round.set_desired_state(task, TaskState::Shutdown);
         // During an update with `start-first`, a slot has two tasks that should run. The slot needs only one new task.
         let has_successor = |other: &&Task| {
-            is_wanted(other) && other.id != task.id && !round.touched.contains(other.id.as_str())
+            should_run(other) && other.id != task.id && !round.touched.contains(other.id.as_str())
         };
         if !slot.iter().any(has_successor) {
             round.create(slot::new_task(service, slot_key_of(task), true));

@@ -34,7 +34,7 @@ pub struct DecisionTree {
     branch_indexes: BTreeMap<String, usize>,
     branches: Vec<DecisionTree>,
     /// The branches that can take another task, ordered by the rank of each branch's best node.
-    order: BinaryHeap<Reverse<(Rank, usize)>>,
+    queue: BinaryHeap<Reverse<(Rank, usize)>>,
 }
 
 impl DecisionTree {
@@ -62,14 +62,14 @@ impl DecisionTree {
     pub fn sort(&mut self) {
         for (number, branch) in self.branches.iter_mut().enumerate() {
             branch.sort();
-            self.order
+            self.queue
                 .extend(branch.best().map(|best| Reverse((best, number))));
         }
     }
 
     /// The rank of the best node in this branch. The parent branch orders its children by this value.
     fn best(&self) -> Option<Rank> {
-        let (mut task_counts, rank) = match (self.nodes.peek(), self.order.peek()) {
+        let (mut task_counts, rank) = match (self.nodes.peek(), self.queue.peek()) {
             (Some(Reverse(rank)), _) => (Vec::new(), *rank),
             (None, Some(Reverse(((task_counts, rank), _)))) => (task_counts.clone(), *rank),
             (None, None) => return None,
@@ -83,10 +83,10 @@ impl DecisionTree {
     pub fn place(&mut self, place: &mut dyn FnMut(usize) -> Option<NodeRank>) -> bool {
         if let Some(Reverse(rank)) = self.nodes.pop() {
             self.nodes.extend(place(rank.index).map(Reverse));
-        } else if let Some(Reverse((_, number))) = self.order.pop() {
+        } else if let Some(Reverse((_, number))) = self.queue.pop() {
             let branch = &mut self.branches[number];
             branch.place(place);
-            self.order
+            self.queue
                 .extend(branch.best().map(|best| Reverse((best, number))));
         } else {
             return false;

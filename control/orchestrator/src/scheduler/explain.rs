@@ -35,8 +35,8 @@ fn reason(text: impl Into<String>, remedy: impl Into<String>) -> Reason {
 /// Explains for each node whether it can take a pending task. Nodes with the fewest reasons come first, as
 /// they are easiest to fix.
 pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<NodeExplanation> {
-    let memory = FailureTracker::default();
-    let failures = memory.by_version(now);
+    let tracker = FailureTracker::default();
+    let failures = tracker.by_version(now);
     let filters = TaskFilters::new(state, task, &failures);
     let pin = filters.pinned_node(task);
     let infos = node_infos(state);
@@ -64,13 +64,13 @@ pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<N
 
 fn data_is_elsewhere(state: &ClusterState, pin: &str) -> Reason {
     let name = state.name_of_node(pin);
-    let keep = match state.may_run(pin) {
+    let advice = match state.may_run(pin) {
         true => format!("let the task run on {name}, take the data along with 'skep volume move'"),
         false => format!("bring {name} back"),
     };
     reason(
         format!("the data of the task's local volumes is on {name}"),
-        format!("{keep}, or give the service the label {AFFINITY_LABEL}=false"),
+        format!("{advice}, or give the service the label {AFFINITY_LABEL}=false"),
     )
 }
 
@@ -98,20 +98,20 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
         ),
         Filter::Constraint => {
             let texts = placement.map_or(&[][..], |p| &p.constraints);
-            let (text, has) = constraint::first_unmet(texts, node).unwrap_or_default();
-            let has = if has.is_empty() { "nothing" } else { has };
+            let (text, actual) = constraint::first_unmet(texts, node).unwrap_or_default();
+            let actual = if actual.is_empty() { "nothing" } else { actual };
             let key = text.split(['=', '!']).next().unwrap_or_default().trim();
             let remedy = match key.strip_prefix("node.labels.") {
                 Some(label) => format!("docker node update --label-add {label}=VALUE {name}"),
                 None => format!("docker service update --constraint-rm '{text}' {service}"),
             };
-            reason(format!("it does not meet {text}: it has {has} there"), remedy)
+            reason(format!("it does not meet {text}: it has {actual} there"), remedy)
         }
         Filter::Platform => {
             let platform = node.description.as_ref().and_then(|d| d.platform.as_ref());
-            let own = platform.map_or("unknown", |platform| &platform.architecture);
+            let architecture = platform.map_or("unknown", |platform| &platform.architecture);
             reason(
-                format!("the image is not made for its platform, {own}"),
+                format!("the image is not made for its platform, {architecture}"),
                 "build the image for this platform too",
             )
         }
@@ -128,10 +128,16 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
         }
         Filter::Move => {
             let data = DataPlacement::for_task(state, task);
-            let bar = data.exclusions.into_iter().find(|bar| bar.node_id == node.id);
+            let exclusion = data
+                .exclusions
+                .into_iter()
+                .find(|exclusion| exclusion.node_id == node.id);
             match data.blocked {
                 Some(text) => reason(text, "skep status"),
-                None => reason(bar.map(|bar| bar.reason).unwrap_or_default(), "skep volume ls"),
+                None => reason(
+                    exclusion.map(|exclusion| exclusion.reason).unwrap_or_default(),
+                    "skep volume ls",
+                ),
             }
         }
         Filter::Volume => reason("it lacks the data of the task's local volumes", ""),

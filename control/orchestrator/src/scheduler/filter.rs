@@ -167,8 +167,13 @@ impl<'a> TaskFilters<'a> {
 
     /// The reason why the task's volumes rule out this node, if they do.
     pub fn exclusion_reason(&self, node_id: &str) -> Option<&str> {
-        let bar = self.data.exclusions.iter().find(|bar| bar.node_id == node_id);
-        self.blocked_reason().or(bar.map(|bar| bar.reason.as_str()))
+        let exclusion = self
+            .data
+            .exclusions
+            .iter()
+            .find(|exclusion| exclusion.node_id == node_id);
+        self.blocked_reason()
+            .or(exclusion.map(|exclusion| exclusion.reason.as_str()))
     }
 
     pub fn penalty(&self, node: &Node) -> usize {
@@ -208,8 +213,8 @@ impl<'a> TaskFilters<'a> {
     /// Checks only the filters whose result can change when the node gets another task.
     pub fn check_capacity(&self, info: &NodeInfo) -> Result<(), Filter> {
         let filters = [Filter::Resources, Filter::HostPort, Filter::MaxReplicas];
-        let lacks = filters.into_iter().find(|filter| !self.passes(*filter, info));
-        lacks.map_or(Ok(()), Err)
+        let failed = filters.into_iter().find(|filter| !self.passes(*filter, info));
+        failed.map_or(Ok(()), Err)
     }
 
     fn passes(&self, filter: Filter, info: &NodeInfo) -> bool {
@@ -273,13 +278,13 @@ fn has_plugins(node: &Node, task: &Task) -> bool {
 
 /// Whether the node matches any of the platforms. An empty field or an empty list matches everything.
 fn fits_platform(node: &Node, platforms: &[Platform]) -> bool {
-    let own = node.description.as_ref().and_then(|d| d.platform.as_ref());
+    let node_platform = node.description.as_ref().and_then(|d| d.platform.as_ref());
     platforms.is_empty()
-        || own.is_some_and(|own| {
+        || node_platform.is_some_and(|node_platform| {
             platforms.iter().any(|p| {
                 let arch = constraint::normalize_arch(&p.architecture);
-                (arch.is_empty() || arch == constraint::normalize_arch(&own.architecture))
-                    && (p.os.is_empty() || p.os == own.os)
+                (arch.is_empty() || arch == constraint::normalize_arch(&node_platform.architecture))
+                    && (p.os.is_empty() || p.os == node_platform.os)
             })
         })
 }

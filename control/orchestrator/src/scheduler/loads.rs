@@ -36,7 +36,7 @@ impl Loads {
             tasks: Records::clone(&state.tasks),
             ..self.clone()
         };
-        let mut uncounted: BTreeSet<&String> =
+        let mut to_recount: BTreeSet<&String> =
             self.nodes.changes_to(&state.nodes).map(|(id, ..)| id).collect();
         for (_, old, new) in self.tasks.changes_to(&state.tasks) {
             let [old, new] = [old, new].map(|task| task.filter(|task| is_live(task)));
@@ -46,7 +46,7 @@ impl Loads {
             if let Some(task) = old
                 && let Some(mut info) = next.node_info(state, &task.node_id)
             {
-                uncounted.extend((!info.subtract(task)).then_some(&task.node_id));
+                to_recount.extend((!info.subtract(task)).then_some(&task.node_id));
                 next.put(&info);
             }
             if let Some(task) = new
@@ -56,7 +56,7 @@ impl Loads {
                 next.put(&info);
             }
         }
-        for id in uncounted {
+        for id in to_recount {
             if let Some(info) = NodeInfo::new(state, id) {
                 next.put(&info);
             } else if let Some(load) = next.loads.remove(id) {
@@ -101,5 +101,5 @@ impl Loads {
 fn has_same_load(old: &Task, new: &Task) -> bool {
     (&old.node_id, &old.service_id, &old.generic, &old.ports)
         == (&new.node_id, &new.service_id, &new.generic, &new.ports)
-        && (is_wanted(old), reserved(&old.spec)) == (is_wanted(new), reserved(&new.spec))
+        && (should_run(old), reserved(&old.spec)) == (should_run(new), reserved(&new.spec))
 }

@@ -78,7 +78,7 @@ impl<'a> NodeInfo<'a> {
         load.memory = load.memory.saturating_sub(memory);
         load.generic.take(generic);
         load.host_ports.extend(host_ports(task));
-        if is_wanted(task) {
+        if should_run(task) {
             load.tasks += 1;
             *load.by_service.get_or_default(&task.service_id) += 1;
         }
@@ -96,7 +96,7 @@ impl<'a> NodeInfo<'a> {
         let (nano_cpus, memory) = reserved(&task.spec);
         load.nano_cpus = load.nano_cpus.saturating_add(nano_cpus);
         load.memory = load.memory.saturating_add(memory);
-        if is_wanted(task) {
+        if should_run(task) {
             load.tasks -= 1;
             match others {
                 0 => load.by_service.remove(&task.service_id),
@@ -114,8 +114,8 @@ impl<'a> NodeInfo<'a> {
     /// memory, in millionths.
     pub fn free_share(&self) -> u64 {
         let description = self.node.description.as_ref();
-        let share = |left: i64, all: i64| {
-            let share = i128::from(left.max(0)) * 1_000_000 / i128::from(all.max(1));
+        let share = |free: i64, total: i64| {
+            let share = i128::from(free.max(0)) * 1_000_000 / i128::from(total.max(1));
             u64::try_from(share).unwrap_or(0)
         };
         let cpus = share(self.nano_cpus, description.map_or(0, |d| d.nano_cpus));

@@ -45,9 +45,9 @@ impl Executor<'_> {
         let before = &self.text[..at];
         let line = before.matches('\n').count() + 1;
         let column = at - before.rfind('\n').map_or(0, |end| end + 1);
-        let word = &self.text[source.clone()];
+        let snippet = &self.text[source.clone()];
         TemplateError {
-            place: format!("{line}:{column}: executing \"expansion\" at <{word}>: "),
+            position: format!("{line}:{column}: executing \"expansion\" at <{snippet}>: "),
             reason: reason.into(),
         }
     }
@@ -121,7 +121,7 @@ impl Executor<'_> {
         for (key, value) in map {
             let value = Value::Text(value);
             match pipeline.variables.as_slice() {
-                [one] => self.set(one, pipeline.declares, value.clone()),
+                [variable] => self.set(variable, pipeline.declares, value.clone()),
                 [first, second] => {
                     self.set(first, pipeline.declares, Value::Text(key));
                     self.set(second, pipeline.declares, value.clone());
@@ -135,8 +135,12 @@ impl Executor<'_> {
     }
 
     fn set(&mut self, name: &str, declares: bool, value: Value) {
-        let known = self.variables.iter_mut().rev().find(|(known, _)| known == name);
-        match known {
+        let existing = self
+            .variables
+            .iter_mut()
+            .rev()
+            .find(|(existing, _)| existing == name);
+        match existing {
             Some((_, old)) if !declares => *old = value,
             _ => self.variables.push((name.to_string(), value)),
         }
@@ -169,8 +173,8 @@ impl Executor<'_> {
         let first = &command.operands[0];
         let Term::Function(name) = &first.base else {
             if piped.is_some() {
-                let word = &self.text[first.source.clone()];
-                let text = format!("can't give argument to non-function {word}");
+                let snippet = &self.text[first.source.clone()];
+                let text = format!("can't give argument to non-function {snippet}");
                 return Err(self.fail(first.at, &first.source, text));
             }
             return self.operand(first, dot);
@@ -205,11 +209,11 @@ impl Executor<'_> {
         let value = match &operand.base {
             Term::Dot => return self.fields(operand, dot),
             Term::Variable(name) => {
-                let known = self.variables.iter().rev().find(|(known, _)| known == name);
-                let known = known.ok_or_else(|| {
+                let variable = self.variables.iter().rev().find(|(variable, _)| variable == name);
+                let variable = variable.ok_or_else(|| {
                     self.fail(operand.at, &operand.source, format!("undefined variable: {name}"))
                 });
-                let value = known?.1.clone();
+                let value = variable?.1.clone();
                 return self.fields(operand, &value);
             }
             Term::Function(name) => {
@@ -237,8 +241,12 @@ impl Executor<'_> {
 
     fn resolve_fields(&self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
         let fail = |reason: String| self.fail(operand.at, &operand.source, reason);
-        let no_field =
-            |name: &str, of: &Value| fail(format!("can't evaluate field {name} in type {}", of.type_name()));
+        let no_field = |name: &str, receiver: &Value| {
+            fail(format!(
+                "can't evaluate field {name} in type {}",
+                receiver.type_name()
+            ))
+        };
         let mut value = value;
         let mut names = operand.fields.iter();
         while let Some(name) = names.next() {

@@ -41,7 +41,7 @@ pub fn call(
     arguments: Vec<Value>,
     functions: Option<&dyn PayloadFunctions>,
 ) -> Result<Value, String> {
-    let called = |reason: String| format!("error calling {name}: {reason}");
+    let call_error = |reason: String| format!("error calling {name}: {reason}");
     let value = match (name, functions) {
         ("and" | "or" | "not" | "len", _) if arguments.is_empty() => {
             return Err(format!("wrong number of args for {name}: want at least 1 got 0"));
@@ -49,20 +49,22 @@ pub fn call(
         // The caller has already short-circuited the evaluation, so the last argument is the result.
         ("and" | "or", _) => return Ok(arguments.into_iter().next_back().unwrap_or(Value::Bool(false))),
         ("not", _) => Value::Bool(!arguments[0].is_true()),
-        ("len", _) => Value::Number(length(&arguments[0]).map_err(called)?),
-        ("index", _) => index(&arguments).map_err(called)?,
-        ("slice", _) => slice(&arguments).map_err(called)?,
+        ("len", _) => Value::Number(length(&arguments[0]).map_err(call_error)?),
+        ("index", _) => index(&arguments).map_err(call_error)?,
+        ("slice", _) => slice(&arguments).map_err(call_error)?,
         ("print", _) => Value::Text(print(&arguments)),
         ("println", _) => Value::Text(format!("{}\n", print_each(&arguments).join(" "))),
-        ("printf", _) => Value::Text(printf(&arguments).map_err(called)?),
+        ("printf", _) => Value::Text(printf(&arguments).map_err(call_error)?),
         ("html", _) => Value::Text(escape(&print(&arguments), html)),
         ("js", _) => Value::Text(escape(&print(&arguments), js)),
         ("urlquery", _) => Value::Text(url_query(&print(&arguments))),
         ("join", _) => {
             let texts = string_args(name, &arguments)?;
-            let (separator, texts) = texts.split_first().ok_or_else(|| called("no separator".into()))?;
+            let (separator, texts) = texts
+                .split_first()
+                .ok_or_else(|| call_error("no separator".into()))?;
             if separator.len().saturating_mul(texts.len()) > MAX_OUTPUT {
-                return Err(called("the text is too large".into()));
+                return Err(call_error("the text is too large".into()));
             }
             Value::Text(texts.join(separator))
         }
@@ -73,12 +75,12 @@ pub fn call(
                 return Err(format!("wrong number of args for {name}: want 1 got {count}"));
             };
             Value::Text(match name {
-                "secret" => functions.secret(text).map_err(called)?,
-                "config" => functions.config(text).map_err(called)?,
+                "secret" => functions.secret(text).map_err(call_error)?,
+                "config" => functions.config(text).map_err(call_error)?,
                 _ => functions.env(text),
             })
         }
-        _ => Value::Bool(compare(name, &arguments).map_err(called)?),
+        _ => Value::Bool(compare(name, &arguments).map_err(call_error)?),
     };
     Ok(value)
 }
@@ -153,9 +155,9 @@ fn slice(arguments: &[Value]) -> Result<Value, String> {
         *bound = usize::try_from(*number).map_err(|_| format!("index out of range: {number}"))?;
     }
     let [from, to] = range;
-    let part = text.get(from..to);
-    let part = part.ok_or_else(|| format!("index out of range: {from}:{to}"))?;
-    Ok(Value::Text(part.to_string()))
+    let substring = text.get(from..to);
+    let substring = substring.ok_or_else(|| format!("index out of range: {from}:{to}"))?;
+    Ok(Value::Text(substring.to_string()))
 }
 
 /// Implements the comparison functions. With more than two arguments, `eq` is true if the first argument equals any of the others.

@@ -37,14 +37,14 @@ pub enum TokenKind {
 #[error("template: expansion:{position}{reason}")]
 pub struct TemplateError {
     /// The position of the error, formatted as `LINE: ` or `LINE:COLUMN: executing ... at <...>: `.
-    pub(super) place: String,
+    pub(super) position: String,
     pub(super) reason: String,
 }
 
 pub fn syntax_error(text: &str, at: usize, reason: impl Into<String>) -> TemplateError {
     let line = text[..at].matches('\n').count() + 1;
     TemplateError {
-        place: format!("{line}: "),
+        position: format!("{line}: "),
         reason: reason.into(),
     }
 }
@@ -142,15 +142,15 @@ impl<'a> Lexer<'a> {
             let Some(first) = self.rest().chars().next() else {
                 return Err(syntax_error(self.text, start, "unclosed action"));
             };
-            let word = self.token_kind(first)?;
+            let token = self.token_kind(first)?;
             tokens.push(Token {
-                kind: word,
+                kind: token,
                 from,
                 to: self.at,
             });
         }
         // The white space before `-}}` belongs to that delimiter, so it is not skipped here.
-        Ok((tokens.first().map_or(self.at, |word| word.from), tokens))
+        Ok((tokens.first().map_or(self.at, |token| token.from), tokens))
     }
 
     fn token_kind(&mut self, first: char) -> Result<TokenKind, TemplateError> {

@@ -70,7 +70,7 @@ pub fn parse(text: &str, is_payload: bool) -> Result<Vec<Node>, TemplateError> {
     let mut parser = Parser {
         text,
         is_payload,
-        pieces: tokenize(text)?.into_iter(),
+        segments: tokenize(text)?.into_iter(),
         variables: vec!["$".to_string()],
         depth: 0,
     };
@@ -88,7 +88,7 @@ type Terminator = Option<(usize, String, Vec<Token>)>;
 struct Parser<'a> {
     text: &'a str,
     is_payload: bool,
-    pieces: std::vec::IntoIter<Segment>,
+    segments: std::vec::IntoIter<Segment>,
     variables: Vec<String>,
     depth: usize,
 }
@@ -104,8 +104,8 @@ impl Parser<'_> {
 
     fn list(&mut self) -> Result<(Vec<Node>, Terminator), TemplateError> {
         let mut nodes = Vec::new();
-        while let Some(piece) = self.pieces.next() {
-            let (at, mut tokens) = match piece {
+        while let Some(segment) = self.segments.next() {
+            let (at, mut tokens) = match segment {
                 Segment::Text(text) => {
                     nodes.push(Node::Text(text));
                     continue;
@@ -158,15 +158,15 @@ impl Parser<'_> {
     /// Parses the `else` branch up to `{{end}}`. `{{else if}}` starts a nested block that shares the same
     /// `{{end}}`.
     fn else_branch(&mut self, keyword: &str, end: Terminator) -> Result<Vec<Node>, TemplateError> {
-        let Some((at, word, tokens)) = end else {
+        let Some((at, terminator, tokens)) = end else {
             return Err(syntax_error(self.text, self.text.len(), "unexpected EOF"));
         };
-        if word == "end" {
+        if terminator == "end" {
             return Ok(Vec::new());
         }
         match tokens.first().map(|token| &token.kind) {
             None => match self.list()? {
-                (nodes, Some((_, word, _))) if word == "end" => Ok(nodes),
+                (nodes, Some((_, terminator, _))) if terminator == "end" => Ok(nodes),
                 (_, Some((at, ..))) => Err(syntax_error(self.text, at, "expected end; found {{else}}")),
                 (_, None) => Err(syntax_error(self.text, self.text.len(), "unexpected EOF")),
             },
@@ -187,8 +187,12 @@ impl Parser<'_> {
     }
 
     fn unexpected(&self, token: &Token) -> TemplateError {
-        let word = &self.text[token.from..token.to];
-        syntax_error(self.text, token.from, format!("unexpected {word:?} in command"))
+        let snippet = &self.text[token.from..token.to];
+        syntax_error(
+            self.text,
+            token.from,
+            format!("unexpected {snippet:?} in command"),
+        )
     }
 
     /// Parses a pipeline up to a closing parenthesis or the end of the action.
@@ -213,10 +217,10 @@ impl Parser<'_> {
 
     /// Parses the start of an assignment: `$x :=`, `$x =` or `$k, $v :=`.
     fn assignment(&mut self, tokens: &mut &[Token]) -> Result<(Vec<String>, bool), TemplateError> {
-        let word = |index: usize| tokens.get(index).map(|token| &token.kind);
-        let (names, sign) = match (word(0), word(1), word(2), word(3)) {
-            (Some(TokenKind::Variable(one)), Some(TokenKind::Punct(sign @ (":=" | "="))), ..) => {
-                (vec![one.clone()], *sign)
+        let kind_at = |index: usize| tokens.get(index).map(|token| &token.kind);
+        let (names, sign) = match (kind_at(0), kind_at(1), kind_at(2), kind_at(3)) {
+            (Some(TokenKind::Variable(variable)), Some(TokenKind::Punct(sign @ (":=" | "="))), ..) => {
+                (vec![variable.clone()], *sign)
             }
             (
                 Some(TokenKind::Variable(key)),
@@ -252,8 +256,8 @@ impl Parser<'_> {
         };
         let is_called = matches!(first.base, Term::Function(_));
         if operands.len() > 1 && !is_called {
-            let word = &self.text[first.source.clone()];
-            let text = format!("can't give argument to non-function {word}");
+            let snippet = &self.text[first.source.clone()];
+            let text = format!("can't give argument to non-function {snippet}");
             return Err(syntax_error(self.text, first.at, text));
         }
         Ok(Command { operands })

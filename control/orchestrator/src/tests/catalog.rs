@@ -46,7 +46,7 @@ impl Followers {
             let next = self.catalog.view(node_id);
             changes = received(&view.changes_to(&next));
             if let Some(kept) = self.catalog.cached_peers(&view.peers_digest()) {
-                let mut resumed = items.kept_peers();
+                let mut resumed = items.cached_peers();
                 resumed.apply(&received(&kept.changes_to(&next)));
                 assert_eq!(
                     resumed,

@@ -5,7 +5,7 @@ use skep_model::*;
 
 use super::world::{World, node, service_spec};
 use crate::size_limits::{self, MAX_TASKS};
-use crate::state::is_wanted;
+use crate::state::should_run;
 use crate::{check, explain, rollout};
 
 fn create(spec: ServiceSpec) -> Change {
@@ -52,7 +52,7 @@ fn the_longest_restart_delay_is_waited_for() {
     world.settle();
     world.report("web.1", TaskState::Failed);
     world.settle();
-    let next = world.state.tasks.values().find(|task| is_wanted(task)).unwrap();
+    let next = world.state.tasks.values().find(|task| should_run(task)).unwrap();
     assert_eq!(next.desired_state(), TaskState::Ready);
     explain::task(&world.state, next, world.now);
     assert_eq!(rollout::deadline(&world.state.services["web"]), Nanos::MAX);

@@ -190,8 +190,8 @@ proptest! {
             let wake_at = plan.wake_at;
             world.apply(Change::PlanTasks(PlanTasks { steps: plan.steps }));
             let running = world.state.tasks.values()
-                .filter(|t| is_wanted(t) && t.status.state == TaskState::Running as i32).count() as u64;
-            let wanted = world.state.tasks.values().filter(|t| is_wanted(t)).count() as u64;
+                .filter(|t| should_run(t) && t.status.state == TaskState::Running as i32).count() as u64;
+            let wanted = world.state.tasks.values().filter(|t| should_run(t)).count() as u64;
             if config.order() == UpdateOrder::StartFirst {
                 prop_assert!(running >= replicas && wanted <= replicas + at_once);
             } else {
@@ -206,7 +206,7 @@ proptest! {
         }
         let service = &world.state.services["web"];
         prop_assert_eq!(&service.update_status.as_ref().unwrap().state, "completed");
-        let wanted: Vec<_> = world.state.tasks.values().filter(|t| is_wanted(t)).collect();
+        let wanted: Vec<_> = world.state.tasks.values().filter(|t| should_run(t)).collect();
         prop_assert_eq!(wanted.len() as u64, replicas);
         prop_assert!(wanted.iter().all(|t| t.spec.force_update == 1));
     }

@@ -54,7 +54,7 @@ proptest! {
         world.settle();
         let mut failures = 0;
         for event in events {
-            let running = world.state.tasks.values().find(|t| is_wanted(t) && !has_ended(t));
+            let running = world.state.tasks.values().find(|t| should_run(t) && !has_ended(t));
             match (event, running.map(|t| t.id.clone())) {
                 (0, Some(id)) => {
                     world.report(&id, TaskState::Failed);
@@ -73,7 +73,7 @@ proptest! {
                 _ => world.now += SECOND,
             }
             world.settle();
-            let runs = |t: &Task| is_wanted(t) && t.status.state == TaskState::Running as i32;
+            let runs = |t: &Task| should_run(t) && t.status.state == TaskState::Running as i32;
             let running = world.state.tasks.values().filter(|t| runs(t)).count();
             prop_assert_eq!(running, usize::from(failures <= attempts));
         }

@@ -19,7 +19,7 @@ use skep_model::*;
 
 use super::world::{World, node};
 use crate::snapshot::{decode, encode};
-use crate::state::{ClusterState, is_wanted};
+use crate::state::{ClusterState, should_run};
 use crate::volume::backups::schedule;
 use crate::volume::replication;
 use events::{Event, event};
@@ -121,7 +121,7 @@ impl Model {
     /// The errors of the tasks that should run and do not, by task id.
     fn waiting(&self) -> BTreeMap<String, String> {
         let tasks = self.world.state.tasks.values();
-        let waiting = tasks.filter(|task| is_wanted(task) && task.status.state() != TaskState::Running);
+        let waiting = tasks.filter(|task| should_run(task) && task.status.state() != TaskState::Running);
         waiting
             .map(|task| (task.id.clone(), task.status.err.clone()))
             .collect()

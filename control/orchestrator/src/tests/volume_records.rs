@@ -4,7 +4,7 @@ use skep_model::*;
 
 use super::volume_backups::{accept, add_node, create, faults, items, report, tick, with_database};
 use super::world::World;
-use crate::state::is_wanted;
+use crate::state::should_run;
 use crate::volume::data_choice::{self, Choice};
 use crate::volume_data::local;
 use crate::volume_data::records::node::{DiskState, Step, step};
@@ -51,7 +51,7 @@ fn restart(world: &mut World) -> String {
 
 fn error(world: &World) -> String {
     let mut tasks = world.state.tasks.values();
-    tasks.find(|task| is_wanted(task)).unwrap().status.err.clone()
+    tasks.find(|task| should_run(task)).unwrap().status.err.clone()
 }
 
 fn sources(world: &World, node_id: &str) -> Vec<VolumeSource> {

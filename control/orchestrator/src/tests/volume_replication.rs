@@ -10,7 +10,7 @@ use super::world::World;
 use crate::assign::assign;
 use crate::health::{Observations, find};
 use crate::snapshot;
-use crate::state::is_wanted;
+use crate::state::should_run;
 use crate::volume::replication::{failover, labels, plan, policy};
 
 const MINUTE: Nanos = 60 * SECOND;
@@ -126,7 +126,7 @@ fn task_node(world: &World) -> &str {
         .state
         .tasks
         .values()
-        .find(|task| is_wanted(task))
+        .find(|task| should_run(task))
         .unwrap()
         .node_id
 }

@@ -100,8 +100,10 @@ fn node_id(state: &ClusterState, reference: &str) -> Result<String, String> {
 fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
     let replication =
         lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no copy", record.name))?;
-    let mut together = VolumeGroup::for_volume(state, record).volumes.into_iter();
-    if !state.is_ready(&record.node_id) || together.any(|one| one.state() == VolumeState::Unreadable) {
+    let mut group_volumes = VolumeGroup::for_volume(state, record).volumes.into_iter();
+    if !state.is_ready(&record.node_id)
+        || group_volumes.any(|volume| volume.state() == VolumeState::Unreadable)
+    {
         let volume_move = failover::propose(state, &record.node_id, std::slice::from_ref(&record.name))?;
         let moves = vec![VolumeMove { id, ..volume_move }];
         return Ok(Change::StartMoves(StartMoves { moves }));

@@ -61,8 +61,9 @@ impl<'a> VolumeUsers<'a> {
                 }
             }
         }
-        let rests_here = |task: &&Arc<Task>| !local::is_live(task) && local::node_with_data(task) == node_id;
-        tasks.extend(newest.values().copied().filter(rests_here).cloned());
+        let has_idle_data_here =
+            |task: &&Arc<Task>| !local::is_live(task) && local::node_with_data(task) == node_id;
+        tasks.extend(newest.values().copied().filter(has_idle_data_here).cloned());
         let has_node = |task: &&&Arc<Task>| local::is_live(task) || !local::node_with_data(task).is_empty();
         let active: BTreeSet<&str> = newest
             .values()
@@ -126,17 +127,20 @@ impl<'a> VolumeUsers<'a> {
             volumes.extend(user.volumes.iter().cloned());
             tasks.push(user.task.clone());
         }
-        let touches = |user: &&VolumeUser, folder: &String| {
+        let touches = |user: &&VolumeUser, dir: &String| {
             let mut inside = bind_mounts::bind_sources(&user.task.spec);
-            let is_inside = inside.any(|source| bind_mounts::is_within(source, folder));
-            let is_around = user.volumes.iter().any(|own| bind_mounts::is_within(folder, own));
-            (is_inside || is_around) && !user.volumes.contains(folder)
+            let is_inside = inside.any(|source| bind_mounts::is_within(source, dir));
+            let is_around = user
+                .volumes
+                .iter()
+                .any(|volume_dir| bind_mounts::is_within(dir, volume_dir));
+            (is_inside || is_around) && !user.volumes.contains(dir)
         };
-        let folders = || volumes.iter().filter(|volume| bind_mounts::is_dir(volume));
+        let dirs = || volumes.iter().filter(|volume| bind_mounts::is_dir(volume));
         let undeclared_users = self
             .users
             .iter()
-            .filter(|user| folders().any(|folder| touches(user, folder)));
+            .filter(|user| dirs().any(|dir| touches(user, dir)));
         MoveGroup {
             state: self.state,
             node_id: self.node_id,
@@ -212,14 +216,14 @@ impl MoveGroup<'_> {
         let is_unnamed = |volume: &&String| {
             bind_mounts::is_dir(volume) && local::record(self.state, self.node_id, volume).is_none()
         };
-        if let Some(folder) = self
+        if let Some(dir) = self
             .volumes
             .iter()
             .find(is_unnamed)
             .filter(|_| self.tasks.is_empty())
         {
             return Some(format!(
-                "no service on the node names {folder} in the label {}",
+                "no service on the node names {dir} in the label {}",
                 bind_mounts::LABEL
             ));
         }
@@ -278,33 +282,33 @@ impl MoveGroup<'_> {
         }
         let users = VolumeUsers::on_node(state, &to.id);
         let names = Vec::from_iter(self.volumes.iter().cloned());
-        let there = users.group(&names);
-        let mut there = there.tasks.iter().chain(&there.undeclared_users);
+        let on_target = users.group(&names);
+        let mut on_target = on_target.tasks.iter().chain(&on_target.undeclared_users);
         // A task on the target that only waits for one of these volumes is no conflict, because it has no data of that name.
         let is_waiting = |task: &Task| {
-            let own = lookup::slot_volumes(state, task);
-            !local::is_live(task) && own.iter().any(|record| record.node_id == self.node_id)
+            let records = lookup::slot_volumes(state, task);
+            !local::is_live(task) && records.iter().any(|record| record.node_id == self.node_id)
         };
-        if let Some(task) = there.find(|task| !task.id.is_empty() && !is_waiting(task)) {
+        if let Some(task) = on_target.find(|task| !task.id.is_empty() && !is_waiting(task)) {
             return Some(format!(
                 "service {} uses data of the same name on {name}",
                 task.service.name
             ));
         }
         let before: Vec<Task> = earlier.iter().flat_map(|group| group.successors(to)).collect();
-        let own = self.successors(to);
+        let records = self.successors(to);
         let mut capacity = node_info::NodeInfo::new(state, &to.id)?;
         before.iter().for_each(|task| capacity.add(task, &[]));
         let has_not_reported = to.state() == NodeState::Unknown && to.message.is_empty();
         let has_not_reported = has_not_reported && to.spec.availability() == Availability::Active;
-        let memory = FailureTracker::default();
-        let failures = memory.by_version(0);
-        for task in &own {
+        let tracker = FailureTracker::default();
+        let failures = tracker.by_version(0);
+        for task in &records {
             let requirements = TaskFilters::new(state, task, &failures);
             let counts =
                 |filter: &Filter| *filter != Filter::Move && (*filter != Filter::Ready || !has_not_reported);
-            let lack = requirements.failed_filters(&capacity).find(counts);
-            if let Some(filter) = lack {
+            let failed_filter = requirements.failed_filters(&capacity).find(counts);
+            if let Some(filter) = failed_filter {
                 let reason = explain::explain_filter(state, task, &capacity, filter).text;
                 let hint = unpin_hint(task, to).filter(|_| filter == Filter::Constraint);
                 let hint = hint.unwrap_or_default();
@@ -344,7 +348,9 @@ impl MoveGroup<'_> {
 /// Suggests the unpin label if the node is excluded only by constraints that pin the task to one node.
 fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
     let constraints = constraint::parse_all(&task.spec.placement.as_ref()?.constraints)?;
-    let is_pinned = constraints.iter().all(|one| one.is_pin() || one.is_met(to));
+    let is_pinned = constraints
+        .iter()
+        .all(|constraint| constraint.is_pin() || constraint.is_met(to));
     is_pinned
         .then(|| format!(". With the service label {UNPIN_LABEL}=true, this constraint gives way to a move"))
 }
@@ -352,21 +358,23 @@ fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
 /// Builds the node's move assignments. The source gets none for a failed move, or for a failover that is not
 /// decided yet.
 pub fn assignments(state: &ClusterState, node_id: &str) -> Vec<MoveAssignment> {
-    let item = |volume_move: &VolumeMove| {
+    let assignment = |volume_move: &VolumeMove| {
         let is_source = volume_move.from == node_id;
-        let (own, peer_id) = if is_source {
+        let (status, peer_id) = if is_source {
             (&volume_move.source, &volume_move.to)
         } else {
             (&volume_move.target, &volume_move.from)
         };
-        if !is_source && volume_move.to != node_id || own.is_done || volume_move.phase() == MovePhase::Waiting
+        if !is_source && volume_move.to != node_id
+            || status.is_done
+            || volume_move.phase() == MovePhase::Waiting
         {
             return None;
         }
         if is_source && volume_move.recovery_point.is_some() && !volume_move.phase().is_decided() {
             return None;
         }
-        let mut item = MoveAssignment {
+        let mut assignment = MoveAssignment {
             replication_id: volume_move
                 .recovery_point
                 .as_ref()
@@ -385,14 +393,14 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Vec<MoveAssignment> {
             ..MoveAssignment::default()
         };
         if !is_source && volume_move.phase().is_in_progress() {
-            add_prerequisites(state, volume_move, &mut item);
+            add_prerequisites(state, volume_move, &mut assignment);
         }
-        Some(item)
+        Some(assignment)
     };
     state
         .volume_moves
         .values()
-        .filter_map(|volume_move| item(volume_move))
+        .filter_map(|volume_move| assignment(volume_move))
         .collect()
 }
 
@@ -407,7 +415,7 @@ pub fn peer(node: &Node) -> MovePeer {
 }
 
 /// Adds the images and bind-mount paths that the tasks need on the target.
-fn add_prerequisites(state: &ClusterState, volume_move: &VolumeMove, item: &mut MoveAssignment) {
+fn add_prerequisites(state: &ClusterState, volume_move: &VolumeMove, assignment: &mut MoveAssignment) {
     let group = VolumeUsers::on_node(state, &volume_move.from).group(&volume_move.volumes);
     let mut images = BTreeSet::new();
     let mut paths = BTreeSet::new();
@@ -427,15 +435,15 @@ fn add_prerequisites(state: &ClusterState, volume_move: &VolumeMove, item: &mut 
             volume_move
                 .volumes
                 .iter()
-                .any(|folder| bind_mounts::is_within(source, folder))
+                .any(|dir| bind_mounts::is_within(source, dir))
         };
         let fixed = binds.filter(|mount| !mount.source.contains("{{") && !moves(&mount.source));
         paths.extend(fixed.map(|mount| mount.source.clone()));
         let inside = bind_mounts::bind_sources(&service.spec.task).filter(|source| moves(source));
         paths.extend(inside.map(str::to_string));
     }
-    item.images = images.into_iter().collect();
-    item.needed_paths = paths.into_iter().collect();
+    assignment.images = images.into_iter().collect();
+    assignment.needed_paths = paths.into_iter().collect();
 }
 
 /// Warns if an update's constraints rule out a node that has the service's data. `spec` is the new spec.
@@ -450,11 +458,11 @@ pub fn warning(state: &ClusterState, service: &Service, spec: &ServiceSpec) -> O
     let tasks = state
         .tasks
         .by(By::Service, &service.id)
-        .filter(|task| is_wanted(task));
+        .filter(|task| should_run(task));
     let mut tied = tasks.filter(|task| !task.preassigned && local::is_tied(state, &updated, task));
     tied.find_map(|task| {
         let node = state.nodes.get(local::node_with_data(task))?;
-        let is_allowed = constraints.iter().all(|one| one.is_met(node) || is_unpinned && one.is_pin());
+        let is_allowed = constraints.iter().all(|rule| rule.is_met(node) || is_unpinned && rule.is_pin());
         (!is_allowed).then(|| {
             format!(
                 "the data of service {} is on {}, which the constraints rule out. The task waits until you run 'skep volume move', or add the label {AFFINITY_LABEL}=false to start with empty volumes",

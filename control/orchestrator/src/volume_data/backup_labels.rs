@@ -10,9 +10,9 @@ use crate::volume_data::local;
 /// This label's value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
 pub const BACKUP: &str = "skep.volume.backup";
 /// This label holds a shell command that runs in the task's container before each backup.
-pub const BEFORE: &str = "skep.volume.before";
+pub const PRE_BACKUP_COMMAND: &str = "skep.volume.before";
 /// This label sets the maximum time for which a backup may freeze the task.
-pub const PAUSE: &str = "skep.volume.pause";
+pub const MAX_PAUSE: &str = "skep.volume.pause";
 /// The schedule value that disables backups.
 pub const OFF: &str = "off";
 
@@ -53,7 +53,7 @@ pub fn schedule(spec: &ServiceSpec) -> Option<&str> {
 
 /// Returns the maximum freeze time, or 0 if the service has no such label.
 pub fn max_pause(spec: &ServiceSpec) -> Nanos {
-    labels::duration(&spec.labels, PAUSE).unwrap_or(0)
+    labels::duration(&spec.labels, MAX_PAUSE).unwrap_or(0)
 }
 
 /// Returns the reason why this task's volumes are excluded from backups and restores, if they are. Another task may still cause them to be backed up.
@@ -93,14 +93,14 @@ pub fn is_cluster(spec: &ServiceSpec) -> bool {
     let path = container.image.split('@').next().unwrap_or_default();
     let name = path.rsplit('/').next().unwrap_or_default();
     let name = name.split(':').next().unwrap_or_default();
-    let mut words = container
+    let mut arguments = container
         .command
         .iter()
         .chain(&container.args)
         .chain(&container.env);
     CLUSTER_IMAGES.contains(&name)
-        || CLUSTER_IMAGE_KEYWORDS.iter().any(|word| name.contains(word))
-        || words.any(|word| CLUSTER_OPTIONS.iter().any(|option| word.contains(option)))
+        || CLUSTER_IMAGE_KEYWORDS.iter().any(|text| name.contains(text))
+        || arguments.any(|text| CLUSTER_OPTIONS.iter().any(|option| text.contains(option)))
 }
 
 #[cfg(test)]

@@ -49,21 +49,21 @@ pub fn bind_sources(task: &TaskSpec) -> impl Iterator<Item = &str> {
 /// # Errors
 /// The path is not allowed. The message tells the user why.
 pub fn check_path(path: &str) -> Result<(), String> {
-    let parts: Vec<&str> = path.split('/').skip(1).collect();
-    if !is_dir(path) || path.contains("{{") || parts.iter().any(|part| part.is_empty()) {
+    let components: Vec<&str> = path.split('/').skip(1).collect();
+    if !is_dir(path) || path.contains("{{") || components.iter().any(|component| component.is_empty()) {
         return Err(format!("{path:?} is not a plain absolute path below /"));
     }
     // This also refuses `..`, and directories such as `.ssh`.
-    if parts.iter().any(|part| part.starts_with('.')) {
+    if components.iter().any(|component| component.starts_with('.')) {
         return Err(format!("{path} has a part that begins with a dot"));
     }
-    let is_in = |folders: &[&str]| folders.iter().any(|folder| is_within(path, folder));
-    if SYSTEM_DIRS.contains(&parts[0]) && !is_in(&USER_DATA_DIRS) || is_in(&PROGRAM_DIRS) {
+    let is_in = |dirs: &[&str]| dirs.iter().any(|dir| is_within(path, dir));
+    if SYSTEM_DIRS.contains(&components[0]) && !is_in(&USER_DATA_DIRS) || is_in(&PROGRAM_DIRS) {
         return Err(format!(
             "{path} belongs to the system: keep the data below /srv, or in a named volume"
         ));
     }
-    let is_too_high = parts.len() < 2 || parts[0] == "home" && parts.len() < 3;
+    let is_too_high = components.len() < 2 || components[0] == "home" && components.len() < 3;
     match is_too_high {
         true => Err(format!(
             "{path} is a top-level folder or a home: name a folder inside it"
@@ -74,18 +74,14 @@ pub fn check_path(path: &str) -> Result<(), String> {
 
 /// Checks the label. The error is a message for the user.
 pub fn check_label(spec: &ServiceSpec) -> Result<(), String> {
-    for folder in from_labels(&spec.labels) {
-        check_path(folder).map_err(|reason| format!("label {LABEL}: {reason}"))?;
-        if !bind_sources(&spec.task).any(|source| is_within(source, folder)) {
-            return Err(format!(
-                "label {LABEL}: the service has no bind mount of {folder}"
-            ));
+    for dir in from_labels(&spec.labels) {
+        check_path(dir).map_err(|reason| format!("label {LABEL}: {reason}"))?;
+        if !bind_sources(&spec.task).any(|source| is_within(source, dir)) {
+            return Err(format!("label {LABEL}: the service has no bind mount of {dir}"));
         }
-        if let Some(outer) =
-            from_labels(&spec.labels).find(|outer| *outer != folder && is_within(folder, outer))
-        {
+        if let Some(outer) = from_labels(&spec.labels).find(|outer| *outer != dir && is_within(dir, outer)) {
             return Err(format!(
-                "label {LABEL}: {folder} lies inside {outer}; name only {outer}"
+                "label {LABEL}: {dir} lies inside {outer}; name only {outer}"
             ));
         }
     }

@@ -64,8 +64,8 @@ pub fn uses(state: &ClusterState, task: &Task, volumes: &[String]) -> bool {
 
 /// Whether the volume's name depends on the node, or differs for each new task.
 pub fn has_variable_name(mount: &Mount) -> bool {
-    let mut parts = [".Node", ".Task.ID", ".Task.Name"].into_iter();
-    mount.source.contains("{{") && parts.any(|part| mount.source.contains(part))
+    let mut fields = [".Node", ".Task.ID", ".Task.Name"].into_iter();
+    mount.source.contains("{{") && fields.any(|field| mount.source.contains(field))
 }
 
 /// Whether each new task gets a different volume.
@@ -73,7 +73,7 @@ pub fn is_named_after_task(mount: &Mount) -> bool {
     has_variable_name(mount)
         && [".Task.ID", ".Task.Name"]
             .iter()
-            .any(|part| mount.source.contains(part))
+            .any(|field| mount.source.contains(field))
 }
 
 /// Returns the task's slot in the format of [`VolumeRecord::users`].
@@ -191,7 +191,7 @@ pub fn live_users<'a>(
 }
 
 /// Describes the backup, restore or restore test that is running on one of these volumes on the node, if any.
-pub fn open_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
+pub fn describe_active_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
     state.volume_jobs.values().find_map(|job| {
         let volume = job.first_shared_volume(node_id, volumes)?;
         let kind = job.kind().as_str();
@@ -202,7 +202,7 @@ pub fn open_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Opti
 }
 
 /// Returns the restore jobs in the swap phase, whose tasks must be stopped.
-pub fn swaps(state: &ClusterState) -> impl Iterator<Item = &VolumeJob> {
+pub fn swapping_jobs(state: &ClusterState) -> impl Iterator<Item = &VolumeJob> {
     let jobs = state.volume_jobs.values().map(|job| &**job);
     jobs.filter(|job| job.phase() == VolumeJobPhase::Swapping)
 }
@@ -222,14 +222,15 @@ pub fn exclusive_volumes(state: &ClusterState, task: &Task) -> BTreeSet<String> 
     let Some(service) = state.services.get(&task.service_id).filter(|_| !task.preassigned) else {
         return BTreeSet::new();
     };
-    let is_alone = replicas_of(&service.spec) <= 1;
-    let own = local_mounts(task)
-        .filter(|mount| !has_variable_name(mount) && (is_alone || mount.source.contains(".Task.Slot")));
-    let named = own.map(|mount| expanded(state, task, &mount.source));
+    let is_single_replica = replicas_of(&service.spec) <= 1;
+    let exclusive = local_mounts(task).filter(|mount| {
+        !has_variable_name(mount) && (is_single_replica || mount.source.contains(".Task.Slot"))
+    });
+    let named = exclusive.map(|mount| expanded(state, task, &mount.source));
     named
         .chain(
             labelled_dirs(state, task)
-                .filter(|_| is_alone)
+                .filter(|_| is_single_replica)
                 .map(str::to_string),
         )
         .collect()
@@ -273,12 +274,12 @@ pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
         );
         for (node_id, _) in [(&volume_move.from, source), (&volume_move.to, target)]
             .iter()
-            .filter(|(_, is)| *is)
+            .filter(|(_, is_excluded)| *is_excluded)
         {
             exclude(node_id, text.clone());
         }
     }
-    for job in swaps(state).filter(|job| uses(state, task, &job.volumes)) {
+    for job in swapping_jobs(state).filter(|job| uses(state, task, &job.volumes)) {
         let volumes = job.volumes.join(", ");
         let node = state.name_of_node(&job.node_id);
         exclude(
@@ -300,5 +301,5 @@ pub fn is_unpinned(
 ) -> bool {
     let label = labels_of(state, task).get(placement::UNPIN_LABEL);
     label.is_some_and(|value| value == "true")
-        && constraints.iter().all(|one| one.is_pin() || one.is_met(node))
+        && constraints.iter().all(|rule| rule.is_pin() || rule.is_met(node))
 }

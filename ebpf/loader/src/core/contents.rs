@@ -94,13 +94,13 @@ pub fn contents(
 fn host_aliases(tables: &Tables, networks: &BTreeMap<u32, NetworkValue>) -> BTreeMap<u32, HostAliasValue> {
     let values = tables.endpoints.iter().filter_map(|endpoint| {
         let bridge = tables.gwbridge.as_ref()?;
-        let IpAddr::V4(own) = endpoint.address else {
+        let IpAddr::V4(endpoint_ip) = endpoint.address else {
             return None;
         };
         Some(HostAliasValue {
             ifindex: endpoint.local?.ifindex,
-            address_be: network_order(own),
-            alias_be: network_order(*bridge.aliases.get(&own)?),
+            address_be: network_order(endpoint_ip),
+            alias_be: network_order(*bridge.aliases.get(&endpoint_ip)?),
             gateway_be: networks.get(&endpoint.vni)?.gateway.to_v4()?,
             bridge_address_be: network_order(bridge.address.addr()),
             bridge_ifindex: bridge.ifindex,
@@ -132,7 +132,7 @@ fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Add
     } else {
         0
     };
-    let own = tables.uplinks.iter().flat_map(|uplink| {
+    let uplink_addresses = tables.uplinks.iter().flat_map(|uplink| {
         let value = OwnAddressValue {
             ifindex: uplink.ifindex,
             flags: multihomed,
@@ -153,7 +153,7 @@ fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Add
         };
         (address(entry.address), value)
     });
-    own.chain(ingress).collect()
+    uplink_addresses.chain(ingress).collect()
 }
 
 fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<EndpointKey, EndpointValue>) {
@@ -163,17 +163,21 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<End
         .flat_map(|s| s.backends.iter().map(|b| (key(s.vni, *b), address(s.vip))))
         .collect();
     let vips: BTreeMap<EndpointKey, ()> = tables.services.iter().map(|s| (key(s.vni, s.vip), ())).collect();
-    let ingress = floating_ips(tables);
+    let ingress = ingress_endpoints(tables);
     let tails = mac_tails(tables);
     for entry in &tables.endpoints {
         let endpoint = key(entry.vni, entry.address);
-        let kept = actual.get(&endpoint).map(|old| old.vip).filter(|vip| {
+        let previous_vip = actual.get(&endpoint).map(|old| old.vip).filter(|vip| {
             vips.contains_key(&EndpointKey {
                 network: entry.vni,
                 address: *vip,
             })
         });
-        let vip = serving.get(&endpoint).copied().or(kept).unwrap_or_default();
+        let vip = serving
+            .get(&endpoint)
+            .copied()
+            .or(previous_vip)
+            .unwrap_or_default();
         let serves = if serving.contains_key(&endpoint) {
             ENDPOINT_SERVING
         } else {
@@ -297,7 +301,7 @@ fn mac_tails(tables: &Tables) -> BTreeMap<u32, u32> {
 
 /// The network and address at which each local container receives mesh flows, by container and address
 /// family.
-fn floating_ips(tables: &Tables) -> BTreeMap<(u32, u32), (u32, Address)> {
+fn ingress_endpoints(tables: &Tables) -> BTreeMap<(u32, u32), (u32, Address)> {
     let networks: Vec<u32> = tables
         .networks
         .iter()

@@ -72,16 +72,16 @@ fn rank_victims(mut flows: Vec<Candidate>, count: usize, limit: usize) -> Vec<Ca
     // Forged datagrams must not count against the connections of the client whose address they spoof.
     let owner = |flow: &Candidate| (is_forgeable(flow), client(&flow.key));
     flows.sort_unstable_by_key(|flow| (owner(flow), flow.idle_s));
-    let owners = flows.chunk_by(|one, other| owner(one) == owner(other));
+    let owners = flows.chunk_by(|first, other| owner(first) == owner(other));
     let mut ranked: Vec<_> = owners
-        .flat_map(|own| own.iter().enumerate())
-        .map(|(fresher, flow)| {
-            let is_over_quota = fresher >= limit / 2;
+        .flat_map(|owner_flows| owner_flows.iter().enumerate())
+        .map(|(newer_flows, flow)| {
+            let is_over_quota = newer_flows >= limit / 2;
             let is_stale = flow.idle_s >= STALE_AFTER_S;
             let excess = if is_stale {
                 0
             } else {
-                fresher.max(MIN_CLIENT_QUOTA - 1)
+                newer_flows.max(MIN_CLIENT_QUOTA - 1)
             };
             ((is_over_quota, is_stale, excess, flow.idle_s), flow)
         })

@@ -18,7 +18,7 @@ const HEADER_LEN: usize = 12;
 pub fn without_global_contexts(object: &[u8]) -> Option<Vec<u8>> {
     let types = types(object)?;
     // The ids of types begin at 1.
-    let type_at = |offset: usize| types.get(number(object, offset)?.checked_sub(1)?).copied();
+    let type_at = |offset: usize| types.get(read_u32(object, offset)?.checked_sub(1)?).copied();
     let mut changed = object.to_vec();
     for function in types.iter().filter(|found| found.kind == FUNCTION) {
         let prototype = type_at(function.offset + 8)?;
@@ -44,21 +44,21 @@ struct Type {
 fn types(object: &[u8]) -> Option<Vec<Type>> {
     let file = ElfFile64::<LittleEndian>::parse(object).ok()?;
     let section = usize::try_from(file.section_by_name(".BTF")?.file_range()?.0).ok()?;
-    let mut offset = section + number(object, section + 4)? + number(object, section + 8)?;
-    let end = offset + number(object, section + 12)?;
+    let mut offset = section + read_u32(object, section + 4)? + read_u32(object, section + 8)?;
+    let end = offset + read_u32(object, section + 12)?;
     let mut types = Vec::new();
     while offset < end {
-        let info = number(object, offset + 4)?;
+        let info = read_u32(object, offset + 4)?;
         let kind = u32::try_from(info >> 24 & 0x1f).ok()?;
         let count = info & 0xffff;
         types.push(Type { offset, kind, count });
-        offset += HEADER_LEN + tail(kind, count)?;
+        offset += HEADER_LEN + trailer_len(kind, count)?;
     }
     Some(types)
 }
 
 /// The number of bytes that follow a type's header, or `None` if the kind is unknown.
-fn tail(kind: u32, count: usize) -> Option<usize> {
+fn trailer_len(kind: u32, count: usize) -> Option<usize> {
     match kind {
         // Pointer; forward declaration, typedef, three qualifiers and function; float; type tag.
         2 | 7..=12 | 16 | 18 => Some(0),
@@ -74,7 +74,7 @@ fn tail(kind: u32, count: usize) -> Option<usize> {
     }
 }
 
-fn number(object: &[u8], offset: usize) -> Option<usize> {
+fn read_u32(object: &[u8], offset: usize) -> Option<usize> {
     let bytes = object.get(offset..)?.first_chunk()?;
     usize::try_from(u32::from_le_bytes(*bytes)).ok()
 }
@@ -88,10 +88,10 @@ mod tests {
     fn globals(object: &[u8]) -> Vec<&str> {
         let file = ElfFile64::<LittleEndian>::parse(object).unwrap();
         let btf = file.section_by_name(".BTF").unwrap().data().unwrap();
-        let names = &btf[number(btf, 4).unwrap() + number(btf, 16).unwrap()..];
+        let names = &btf[read_u32(btf, 4).unwrap() + read_u32(btf, 16).unwrap()..];
         let name = |function: &Type| {
             let name =
-                std::ffi::CStr::from_bytes_until_nul(&names[number(object, function.offset).unwrap()..]);
+                std::ffi::CStr::from_bytes_until_nul(&names[read_u32(object, function.offset).unwrap()..]);
             name.unwrap().to_str().unwrap()
         };
         let types = types(object).unwrap();

@@ -16,7 +16,7 @@ use crate::tables::{PublishedEntry, Tables};
 
 /// Why a port could not be published as requested.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-pub enum Refused {
+pub enum PublishError {
     #[error("row algorithm {0} is not known to this version")]
     Algorithm(u32),
     #[error("2^{0} rows are outside of 2^4 to 2^14")]
@@ -30,11 +30,11 @@ pub enum Refused {
 }
 
 /// A port with one of its keys.
-pub type Keyed<'a> = (PublishedKey, &'a PublishedEntry);
+pub type KeyedPort<'a> = (PublishedKey, &'a PublishedEntry);
 
 /// The inputs of a table of rows. Rows refer to tasks by index, so both address families can share one table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ranked {
+pub struct RowInputs {
     pub candidates: Vec<Candidate>,
     pub seed: u64,
     pub rows_log2: u8,
@@ -43,36 +43,41 @@ pub struct Ranked {
 /// The ports of one service in one address family.
 #[derive(Debug)]
 pub struct Group<'a> {
-    pub ports: Vec<Keyed<'a>>,
+    pub ports: Vec<KeyedPort<'a>>,
     /// The list for `TASKS`. [`groups`] fills in only the current tasks.
     pub tasks: Vec<TaskValue>,
     /// See `PublishedValue::version`.
     pub version: u32,
-    pub ranked: Ranked,
+    pub ranked: RowInputs,
 }
 
 /// Groups all ports by service and address family. Ports that cannot be published are added to `refused`.
 pub fn groups<'a>(tables: &'a Tables, refused: &mut Vec<(u16, String)>) -> Vec<Group<'a>> {
-    let mut ports = keyed(tables);
-    let mut of_host = 0;
+    let mut ports = keyed_ports(tables);
+    let mut host_ports = 0;
     ports.retain(|(_, entry)| {
-        let is_of_host = entry.flags & published::HOST != 0;
-        of_host += u32::from(is_of_host);
-        let checked = if is_of_host && of_host > MAX_PUBLISHED_BY_HOST {
-            Err(Refused::PortTableFull)
+        let is_host_port = entry.flags & published::HOST != 0;
+        host_ports += u32::from(is_host_port);
+        let checked = if is_host_port && host_ports > MAX_PUBLISHED_BY_HOST {
+            Err(PublishError::PortTableFull)
         } else {
             check(entry)
         };
-        refused.extend(checked.err().map(|why| (entry.published_port, why.to_string())));
+        refused.extend(
+            checked
+                .err()
+                .map(|error| (entry.published_port, error.to_string())),
+        );
         checked.is_ok()
     });
-    let is_shared = |(_, one): &Keyed, (_, other): &Keyed| {
-        Arc::ptr_eq(&one.tasks, &other.tasks) && (one.seed, one.rows_log2) == (other.seed, other.rows_log2)
+    let is_shared = |(_, first): &KeyedPort, (_, other): &KeyedPort| {
+        Arc::ptr_eq(&first.tasks, &other.tasks)
+            && (first.seed, first.rows_log2) == (other.seed, other.rows_log2)
     };
     ports.chunk_by(is_shared).filter_map(group).collect()
 }
 
-fn group<'a>(ports: &[Keyed<'a>]) -> Option<Group<'a>> {
+fn group<'a>(ports: &[KeyedPort<'a>]) -> Option<Group<'a>> {
     let (_, entry) = ports.first()?;
     let tasks = entry.tasks.iter().map(|task| TaskValue {
         task_hash: task.task_hash,
@@ -85,7 +90,7 @@ fn group<'a>(ports: &[Keyed<'a>]) -> Option<Group<'a>> {
     let mut tasks: Vec<TaskValue> = tasks.collect();
     tasks.sort_unstable();
     tasks.dedup_by_key(|task| task.task_hash);
-    let ranked = Ranked {
+    let ranked = RowInputs {
         candidates: tasks.iter().map(Candidate::from).collect(),
         seed: entry.seed,
         rows_log2: entry.rows_log2,
@@ -99,7 +104,7 @@ fn group<'a>(ports: &[Keyed<'a>]) -> Option<Group<'a>> {
 }
 
 /// All ports with their map keys, for both address families.
-pub fn keyed(tables: &Tables) -> Vec<Keyed<'_>> {
+pub fn keyed_ports(tables: &Tables) -> Vec<KeyedPort<'_>> {
     let placeholders = placeholders(&tables.ingress);
     let v4 = tables
         .published
@@ -121,7 +126,7 @@ pub fn keyed(tables: &Tables) -> Vec<Keyed<'_>> {
 fn keyed_v4<'a>(
     entry: &'a PublishedEntry,
     placeholders: &BTreeMap<IpAddr, Ipv4Addr>,
-) -> impl Iterator<Item = Keyed<'a>> + use<'a> {
+) -> impl Iterator<Item = KeyedPort<'a>> + use<'a> {
     let named = entry.floating_ip;
     let placeholder = named.and_then(|named| placeholders.get(&named));
     let addresses = [
@@ -140,15 +145,15 @@ fn keyed_v4<'a>(
     })
 }
 
-fn check(entry: &PublishedEntry) -> Result<(), Refused> {
+fn check(entry: &PublishedEntry) -> Result<(), PublishError> {
     if entry.algorithm != rows::ALGORITHM {
-        return Err(Refused::Algorithm(entry.algorithm));
+        return Err(PublishError::Algorithm(entry.algorithm));
     }
     if !rows::ROWS_LOG2.contains(&entry.rows_log2) {
-        return Err(Refused::Rows(entry.rows_log2));
+        return Err(PublishError::Rows(entry.rows_log2));
     }
     if entry.tasks.len() > rows::MAX_TASKS {
-        return Err(Refused::TooManyTasks);
+        return Err(PublishError::TooManyTasks);
     }
     Ok(())
 }

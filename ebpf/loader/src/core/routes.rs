@@ -80,12 +80,12 @@ impl Service {
             .iter()
             .filter_map(|index| self.tasks.get(usize::from(*index)));
         let above = ranked.map(|task| task.node).take_while(|node| *node != self.node);
-        let own = (!row.tasks.contains(&index)).then_some(self.node);
+        let local_node = (!row.tasks.contains(&index)).then_some(self.node);
         let announcement = Announcement {
             key,
             task_hash_be: self.tasks[usize::from(index)].task_hash.to_be(),
         };
-        above.chain(own).map(|node| (node, announcement)).collect()
+        above.chain(local_node).map(|node| (node, announcement)).collect()
     }
 }
 

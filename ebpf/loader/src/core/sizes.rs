@@ -9,11 +9,11 @@ pub const BYTES_PER_FLOW: u64 = 229;
 pub const MIN_FLOWS: u32 = 131_072;
 const MAX_FLOWS: u32 = 1 << 23;
 /// The flow tables may use one part in this many of a node's memory (0.25 %).
-const SHARE: u64 = 400;
+const MEMORY_DIVISOR: u64 = 400;
 
 /// Size of the table of established flows on a node with this many bytes of memory.
 pub fn max_flows(memory: u64) -> u32 {
-    let fitting = u32::try_from(memory / SHARE / BYTES_PER_FLOW).unwrap_or(u32::MAX);
+    let fitting = u32::try_from(memory / MEMORY_DIVISOR / BYTES_PER_FLOW).unwrap_or(u32::MAX);
     fitting.clamp(MIN_FLOWS, MAX_FLOWS)
 }
 
@@ -31,9 +31,11 @@ pub fn max_routes(max_flows: u32) -> u32 {
 
 /// The size of the ring buffer for `skep flows`, in bytes. For each CPU, it holds the two bursts of a
 /// sampling window (`ebpf/programs/src/sampler.rs`), plus the samples of about 100,000 packets per second.
-pub fn samples(processors: usize) -> u32 {
-    const EACH: u32 = 1 << 14;
-    let all = u32::try_from(processors).unwrap_or(u32::MAX).saturating_mul(EACH);
+pub fn sample_buffer_size(processors: usize) -> u32 {
+    const BYTES_PER_CPU: u32 = 1 << 14;
+    let all = u32::try_from(processors)
+        .unwrap_or(u32::MAX)
+        .saturating_mul(BYTES_PER_CPU);
     all.clamp(1 << 16, 1 << 20).next_power_of_two()
 }
 
@@ -53,7 +55,7 @@ mod tests {
 
     #[test]
     fn samples_have_room_in_whole_pages_of_any_kernel() {
-        let sizes = [0, 1, 4, 12, 1000, usize::MAX].map(samples);
+        let sizes = [0, 1, 4, 12, 1000, usize::MAX].map(sample_buffer_size);
         assert_eq!(sizes, [1 << 16, 1 << 16, 1 << 16, 1 << 18, 1 << 20, 1 << 20]);
     }
 }

@@ -10,20 +10,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_ebpf_common::{MAX_ROWS, MAX_TASKS, NO_ROWS, PublishedValue, TaskValue};
 
-use crate::core::published::{Group, Ranked};
+use crate::core::published::{Group, RowInputs};
 use crate::core::regions::FreeList;
 
 /// The max number of rows that current tables may use. The rest is reserved for new tables, which are written beside the old ones.
-const ROWS_IN_USE: u32 = MAX_ROWS / 4 * 3;
+const MAX_ROWS_IN_USE: u32 = MAX_ROWS / 4 * 3;
 
 /// The lists and tables that are in the arrays, each with its first slot.
 #[derive(Debug, Default)]
-pub struct Written {
+pub struct ArrayContents {
     lists: BTreeMap<Vec<TaskValue>, u32>,
-    tables: BTreeMap<Ranked, u32>,
+    tables: BTreeMap<RowInputs, u32>,
 }
 
-impl Written {
+impl ArrayContents {
     /// The lists by their first slot and length.
     pub fn lists(&self) -> BTreeMap<(u32, u32), &[TaskValue]> {
         let lists = self.lists.iter();
@@ -37,25 +37,25 @@ impl Written {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Slot {
     /// The array already has the contents.
-    Known(u32),
+    Existing(u32),
     /// The caller must write the contents.
     New(u32),
 }
 
 /// Allocates slots in the arrays during one sync.
 #[derive(Debug)]
-pub struct Slots<'a> {
-    pub written: Written,
+pub struct SlotAllocator<'a> {
+    pub written: ArrayContents,
     tasks: FreeList,
     rows: FreeList,
     /// The tables that get space in `ROWS`.
-    chosen: BTreeSet<&'a Ranked>,
+    chosen: BTreeSet<&'a RowInputs>,
 }
 
-impl<'a> Slots<'a> {
+impl<'a> SlotAllocator<'a> {
     /// Creates the allocator for one sync. `actual` has the ports in the kernel, whose slots must not be reused. `groups` is the desired state.
     pub fn new<'b>(
-        mut written: Written,
+        mut written: ArrayContents,
         actual: impl Iterator<Item = &'b PublishedValue> + Clone,
         groups: &'a [Group<'_>],
     ) -> Self {
@@ -84,7 +84,7 @@ impl<'a> Slots<'a> {
     /// Finds or allocates the slots for a list. Returns `None` if the array is full.
     pub fn list(&mut self, tasks: &[TaskValue]) -> Option<Slot> {
         if let Some(base) = self.written.lists.get(tasks) {
-            return Some(Slot::Known(*base));
+            return Some(Slot::Existing(*base));
         }
         let base = self.tasks.take(tasks.len() as u32)?;
         self.written.lists.insert(tasks.to_vec(), base);
@@ -97,9 +97,9 @@ impl<'a> Slots<'a> {
     }
 
     /// Finds or allocates the slots for a table. `None` means that the programs compute the rows.
-    pub fn table(&mut self, ranked: &Ranked) -> Option<Slot> {
+    pub fn table(&mut self, ranked: &RowInputs) -> Option<Slot> {
         if let Some(base) = self.written.tables.get(ranked) {
-            return Some(Slot::Known(*base));
+            return Some(Slot::Existing(*base));
         }
         self.chosen.get(ranked)?;
         let base = self.rows.take(1 << ranked.rows_log2)?;
@@ -109,15 +109,15 @@ impl<'a> Slots<'a> {
 }
 
 /// Chooses the tables that get space. Prefers the tables with the most tasks, and then tables that are already written. A service with a single task needs no table.
-fn choose<'a>(groups: &'a [Group<'_>], written: &Written) -> BTreeSet<&'a Ranked> {
+fn choose<'a>(groups: &'a [Group<'_>], written: &ArrayContents) -> BTreeSet<&'a RowInputs> {
     let all = groups.iter().map(|group| &group.ranked);
-    let all: BTreeSet<&Ranked> = all.filter(|ranked| ranked.candidates.len() > 1).collect();
-    let mut all: Vec<&Ranked> = all.into_iter().collect();
+    let all: BTreeSet<&RowInputs> = all.filter(|ranked| ranked.candidates.len() > 1).collect();
+    let mut all: Vec<&RowInputs> = all.into_iter().collect();
     all.sort_by_cached_key(|ranked| Reverse((ranked.candidates.len(), written.tables.contains_key(*ranked))));
     let mut rows = 0;
-    let fits = |ranked: &&Ranked| {
+    let fits = |ranked: &&RowInputs| {
         rows += 1 << ranked.rows_log2;
-        rows <= ROWS_IN_USE
+        rows <= MAX_ROWS_IN_USE
     };
     all.into_iter().take_while(fits).collect()
 }

@@ -27,13 +27,13 @@ fn values(uplink: &UplinkEntry) -> Vec<(u32, UplinkValue)> {
         flags: kind | secondary | default_route,
         bridge_mac,
     };
-    let own = |kind| (uplink.ifindex, value(kind, [0; 6]));
+    let uplink_entry = |kind| (uplink.ifindex, value(kind, [0; 6]));
     match &uplink.kind {
-        UplinkKind::Ethernet => vec![own(0)],
-        UplinkKind::RawIp => vec![own(UPLINK_RAW_IP)],
+        UplinkKind::Ethernet => vec![uplink_entry(0)],
+        UplinkKind::RawIp => vec![uplink_entry(UPLINK_RAW_IP)],
         UplinkKind::Bridge { mac, ports } => {
             let ports = ports.iter().map(|port| (*port, value(UPLINK_BRIDGE_PORT, *mac)));
-            ports.chain([own(UPLINK_BRIDGE)]).collect()
+            ports.chain([uplink_entry(UPLINK_BRIDGE)]).collect()
         }
         UplinkKind::Unattached => Vec::new(),
     }

@@ -180,7 +180,7 @@ impl Datapath {
             return Ok(());
         };
         let tables = self.flow_tables()?;
-        let taken = flows::take(pins, &tables.established, &tables.half_open)?;
+        let taken = flows::copy_from_layout(pins, &tables.established, &tables.half_open)?;
         tracing::info!(layout, ?taken, "flows of another layout taken over");
         Ok(())
     }

@@ -96,7 +96,7 @@ impl FlowTables {
         }
         waiting.sort_by_key(|key| key.kind != FLOW_VIP);
         for key in &waiting {
-            let moved = u64::from(self.half_open.of(key).promote(key, &self.established)?);
+            let moved = u64::from(self.half_open.table_for(key).promote(key, &self.established)?);
             report.established += moved;
             report.half_open -= moved;
         }

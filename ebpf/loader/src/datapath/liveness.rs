@@ -12,7 +12,7 @@ use crate::io::table;
 /// Separate handles to `MARKS` and `HOLDERS`, for use on any thread. The entries outlive this value.
 pub struct Liveness {
     marks: HashMap<MapData, u32, u32>,
-    holders: HashMap<MapData, Address, HolderValue>,
+    active_nodes: HashMap<MapData, Address, HolderValue>,
 }
 
 impl std::fmt::Debug for Liveness {
@@ -29,7 +29,7 @@ impl Datapath {
     pub fn liveness(&self) -> Result<Liveness, DatapathError> {
         Ok(Liveness {
             marks: table::open_pinned(&self.pins, "MARKS")?,
-            holders: table::open_pinned(&self.pins, "HOLDERS")?,
+            active_nodes: table::open_pinned(&self.pins, "HOLDERS")?,
         })
     }
 
@@ -64,7 +64,7 @@ impl Liveness {
     ///
     /// # Errors
     /// When the map cannot be written.
-    pub fn silent(&mut self, node: u32) -> Result<(), DatapathError> {
+    pub fn mark_agent_down(&mut self, node: u32) -> Result<(), DatapathError> {
         Ok(table::insert(&mut self.marks, "MARKS", node, MARK_SILENT)?)
     }
 
@@ -86,30 +86,30 @@ impl Liveness {
     ///
     /// # Errors
     /// When the map cannot be written.
-    pub fn hold(
+    pub fn set_active_node(
         &mut self,
         address: IpAddr,
-        holder: Option<u32>,
+        active_node: Option<u32>,
         until_ns: Option<u64>,
     ) -> Result<(), DatapathError> {
         let value = HolderValue {
-            node: holder.unwrap_or(0),
+            node: active_node.unwrap_or(0),
             updated_s: Datapath::now()?.as_secs() as u32,
             until_ns: until_ns.unwrap_or(0),
         };
         Ok(table::insert(
-            &mut self.holders,
+            &mut self.active_nodes,
             "HOLDERS",
             self::address(address),
             value,
         )?)
     }
 
-    /// Like [`Self::hold`], for the time when the network may still route the address to another node. Each reply then leaves through the node that received the client's last packet.
+    /// Like [`Self::set_active_node`], for the time when the network may still route the address to another node. Each reply then leaves through the node that received the client's last packet.
     ///
     /// # Errors
     /// When the map cannot be written.
-    pub fn hold_in_transit(&mut self, address: IpAddr, until_ns: Option<u64>) -> Result<(), DatapathError> {
+    pub fn set_in_transit(&mut self, address: IpAddr, until_ns: Option<u64>) -> Result<(), DatapathError> {
         // The programs ignore an entry's node if `updated_s` is old.
         let value = HolderValue {
             node: 0,
@@ -117,7 +117,7 @@ impl Liveness {
             until_ns: until_ns.unwrap_or(0),
         };
         Ok(table::insert(
-            &mut self.holders,
+            &mut self.active_nodes,
             "HOLDERS",
             self::address(address),
             value,
@@ -130,7 +130,7 @@ impl Liveness {
     /// When the map cannot be written.
     pub fn forget(&mut self, address: IpAddr) -> Result<(), DatapathError> {
         Ok(table::remove(
-            &mut self.holders,
+            &mut self.active_nodes,
             "HOLDERS",
             &self::address(address),
         )?)

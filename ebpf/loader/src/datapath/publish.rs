@@ -11,14 +11,14 @@ use skep_ebpf_common::{
 };
 
 use super::{Datapath, DatapathError};
-use crate::core::published::{Group, Keyed, Refused, groups, keyed};
-use crate::core::slots::{Slot, Slots};
+use crate::core::published::{Group, KeyedPort, PublishError, groups, keyed_ports};
+use crate::core::slots::{Slot, SlotAllocator};
 use crate::core::{history, rows};
 use crate::tables::{SyncReport, Tables};
 
 /// The location of a group's rows and tasks in the arrays.
 #[derive(Debug, Clone, Copy)]
-struct Target {
+struct GroupLocation {
     rows_base: u32,
     tasks_base: u32,
     tasks: u32,
@@ -33,15 +33,16 @@ impl Datapath {
         self.add_history(&mut groups)?;
         // After an error, nothing counts as written, so the next sync rewrites everything.
         let written = std::mem::take(&mut self.written);
-        let mut slots = Slots::new(written, self.maps.published.actual.values(), &groups);
+        let mut slots = SlotAllocator::new(written, self.maps.published.actual.values(), &groups);
         for group in &groups {
             let target = match self.write_group(group, &mut slots)? {
                 Some(target) => target,
                 None => self.overwrite(group, &mut slots, report)?,
             };
-            let is_shared = |(_, one): &Keyed, (_, other): &Keyed| Arc::ptr_eq(&one.allowed, &other.allowed);
+            let is_shared =
+                |(_, first): &KeyedPort, (_, other): &KeyedPort| Arc::ptr_eq(&first.allowed, &other.allowed);
             for ports in group.ports.chunk_by(is_shared) {
-                let allowed = self.maps.allowed.number(&ports[0].1.allowed)?;
+                let allowed = self.maps.allowed.intern(&ports[0].1.allowed)?;
                 for port in ports {
                     self.write_port(*port, target, allowed, report)?;
                 }
@@ -74,7 +75,7 @@ impl Datapath {
             };
             let next = history::next_version(port.version, now);
             let new = history::update(&old, &group.tasks, next, now.as_secs() as u32);
-            let changes_affinity = |(key, entry): &Keyed| {
+            let changes_affinity = |(key, entry): &KeyedPort| {
                 let actual = self.maps.published.actual.get(key);
                 actual.is_some_and(|port| (port.flags ^ entry.flags) & published::BY_CLIENT != 0)
             };
@@ -89,11 +90,11 @@ impl Datapath {
     fn write_group(
         &mut self,
         group: &Group<'_>,
-        slots: &mut Slots<'_>,
-    ) -> Result<Option<Target>, DatapathError> {
+        slots: &mut SlotAllocator<'_>,
+    ) -> Result<Option<GroupLocation>, DatapathError> {
         let tasks_base = match slots.list(&group.tasks) {
             None => return Ok(None),
-            Some(Slot::Known(base)) => base,
+            Some(Slot::Existing(base)) => base,
             Some(Slot::New(base)) => {
                 self.maps.write_tasks(base, &group.tasks)?;
                 base
@@ -102,14 +103,14 @@ impl Datapath {
         let ranked = &group.ranked;
         let rows_base = match slots.table(ranked) {
             None => NO_ROWS,
-            Some(Slot::Known(base)) => base,
+            Some(Slot::Existing(base)) => base,
             Some(Slot::New(base)) => {
                 let rows = rows::build(ranked.seed, ranked.rows_log2, &ranked.candidates);
                 self.maps.write_rows(base, &rows)?;
                 base
             }
         };
-        Ok(Some(Target {
+        Ok(Some(GroupLocation {
             rows_base,
             tasks_base,
             tasks: ranked.candidates.len() as u32,
@@ -122,10 +123,10 @@ impl Datapath {
     fn overwrite(
         &mut self,
         group: &Group<'_>,
-        slots: &mut Slots<'_>,
+        slots: &mut SlotAllocator<'_>,
         report: &mut SyncReport,
-    ) -> Result<Target, DatapathError> {
-        let (tasks_base, length) = self.own_list(group).unwrap_or_default();
+    ) -> Result<GroupLocation, DatapathError> {
+        let (tasks_base, length) = self.exclusive_list(group).unwrap_or_default();
         let mut tasks = history::current(&group.tasks).to_vec();
         tasks.sort_by_key(|task| task.flags & TASK_DRAINING);
         tasks.truncate(length as usize);
@@ -133,12 +134,12 @@ impl Datapath {
         slots.forget_list(tasks_base);
         self.maps.write_tasks(tasks_base, &tasks)?;
         if tasks.len() < group.ranked.candidates.len() {
-            let why = Refused::TaskTableFull(tasks.len()).to_string();
+            let reason = PublishError::TaskTableFull(tasks.len()).to_string();
             let ports = group.ports.iter();
-            let ports = ports.map(|(_, entry)| (entry.published_port, why.clone()));
+            let ports = ports.map(|(_, entry)| (entry.published_port, reason.clone()));
             report.refused.extend(ports);
         }
-        Ok(Target {
+        Ok(GroupLocation {
             rows_base: NO_ROWS,
             tasks_base,
             tasks: tasks.len() as u32,
@@ -148,27 +149,27 @@ impl Datapath {
     }
 
     /// The first slot and length of the group's current list, unless another port shares the list.
-    fn own_list(&self, group: &Group<'_>) -> Option<(u32, u32)> {
+    fn exclusive_list(&self, group: &Group<'_>) -> Option<(u32, u32)> {
         let actual = &self.maps.published.actual;
-        let own: BTreeSet<&PublishedKey> = group.ports.iter().map(|(key, _)| key).collect();
+        let group_keys: BTreeSet<&PublishedKey> = group.ports.iter().map(|(key, _)| key).collect();
         let list = |port: &PublishedValue| (port.tasks_base, port.records());
-        let found = own.iter().find_map(|key| actual.get(*key)).map(list)?;
+        let found = group_keys.iter().find_map(|key| actual.get(*key)).map(list)?;
         let mut users = actual.iter().filter(|(_, port)| list(port) == found);
-        users.all(|(key, _)| own.contains(key)).then_some(found)
+        users.all(|(key, _)| group_keys.contains(key)).then_some(found)
     }
 
     fn write_port(
         &mut self,
-        (key, entry): Keyed<'_>,
-        target: Target,
+        (key, entry): KeyedPort<'_>,
+        target: GroupLocation,
         allowed: u32,
         report: &mut SyncReport,
     ) -> Result<(), DatapathError> {
         let actual = &self.maps.published.actual;
         let old = actual.get(&key).copied();
         if old.is_none() && actual.len() >= MAX_PUBLISHED as usize {
-            let why = Refused::PortTableFull.to_string();
-            report.refused.push((entry.published_port, why));
+            let reason = PublishError::PortTableFull.to_string();
+            report.refused.push((entry.published_port, reason));
             return Ok(());
         }
         let mut value = PublishedValue {
@@ -202,7 +203,7 @@ impl Datapath {
     }
 
     pub(super) fn withdraw(&mut self, tables: &Tables) -> Result<usize, DatapathError> {
-        let desired: BTreeSet<PublishedKey> = keyed(tables).into_iter().map(|(key, _)| key).collect();
+        let desired: BTreeSet<PublishedKey> = keyed_ports(tables).into_iter().map(|(key, _)| key).collect();
         let actual = self.maps.published.actual.keys();
         let gone: Vec<PublishedKey> = actual.filter(|key| !desired.contains(key)).copied().collect();
         for key in &gone {

@@ -15,7 +15,7 @@ use crate::io::packet_socket::PacketSocket;
 use crate::io::raw_map::{RawMap, bytes, from_bytes};
 
 /// Frames are sent in bursts of this size, so that they do not overflow the queues on their path.
-const BURST: usize = 64;
+const BURST_SIZE: usize = 64;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Maintains the flow routes through its own map handles, so that it can run beside [`Datapath::sync`]. All
@@ -23,7 +23,7 @@ const BURST_INTERVAL: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub struct FlowRoutes {
     node: u32,
-    opened: Duration,
+    opened_at: Duration,
     flows: FlowTables,
     published: RawMap,
     tasks: RawMap,
@@ -41,7 +41,7 @@ impl Datapath {
         let open = |name, key, value| RawMap::open(&self.pins.join(name), key, value);
         Ok(FlowRoutes {
             node: self.config.node_index,
-            opened: Self::now()?,
+            opened_at: Self::now()?,
             flows: self.flow_tables()?,
             published: open(
                 "PUBLISHED",
@@ -83,7 +83,7 @@ impl FlowRoutes {
                     result = Err(DatapathError::Announce(error));
                 }
                 sent += 1;
-                if sent.is_multiple_of(BURST) {
+                if sent.is_multiple_of(BURST_SIZE) {
                     std::thread::sleep(BURST_INTERVAL);
                 }
             }
@@ -157,7 +157,7 @@ impl FlowRoutes {
     /// When a map cannot be read or written.
     pub fn expire(&self, now: Duration) -> Result<usize, DatapathError> {
         // An agent that has just started does not know yet which other agents are down.
-        if now < self.opened + Duration::from_secs(ROUTE_TTL_S.into()) {
+        if now < self.opened_at + Duration::from_secs(ROUTE_TTL_S.into()) {
             return Ok(0);
         }
         let now_s = now.as_secs() as u32;

@@ -35,8 +35,8 @@ impl Datapath {
                 None
             }
             Err(error) => Some(match group {
-                Group::Dial => SocketProblem::NotDialed(error.to_string()),
-                Group::Guard => SocketProblem::NotGuarded(error.to_string()),
+                Group::Dial => SocketProblem::NoLocalAccess(error.to_string()),
+                Group::Guard => SocketProblem::NoBindGuard(error.to_string()),
             }),
         }
     }

@@ -15,14 +15,14 @@ use crate::io::table::{MapsError, is_absent};
 
 const WATCH: &str = "WATCH";
 const SAMPLES: &str = "SAMPLES";
-const PIECE: &str = "PIECE";
+const WINDOW: &str = "PIECE";
 
 /// A sample of one connection's packets in one direction.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FlowSample {
     /// Source and destination before translation. `None` if the packet was dropped before its headers were
     /// parsed.
-    pub ends: Option<(SocketAddr, SocketAddr)>,
+    pub endpoints: Option<(SocketAddr, SocketAddr)>,
     /// The task that was chosen for a virtual IP or a published port.
     pub task: Option<SocketAddr>,
     /// The network's VNI, or 0 if it is unknown.
@@ -69,8 +69,8 @@ impl Datapath {
         let mut samples: RingBuf<MapData> = samples.map_err(|source| open(SAMPLES, source))?;
         // Discard the unread samples of the previous watch.
         while samples.next().is_some() {}
-        let window = duplicate_handle(&self.object, PIECE)?.try_into();
-        let window = window.map_err(|source| open(PIECE, source))?;
+        let window = duplicate_handle(&self.object, WINDOW)?.try_into();
+        let window = window.map_err(|source| open(WINDOW, source))?;
         object::load_into_slot(&mut self.object, "watch", WATCH_V4, &mut programs)?;
         let watch = Watch {
             programs,
@@ -90,14 +90,14 @@ impl Datapath {
 /// Opens another handle to a map, for the watch to own.
 fn duplicate_handle(object: &Ebpf, name: &'static str) -> Result<Map, DatapathError> {
     let map = object.map(name).ok_or(MapsError::Missing(name))?;
-    let again = |data: &MapData| {
+    let reopen = |data: &MapData| {
         let found = data.info().and_then(|info| MapData::from_id(info.id()));
         found.map_err(|source| open(name, source))
     };
     match map {
-        Map::ProgramArray(data) => Ok(Map::ProgramArray(again(data)?)),
-        Map::RingBuf(data) => Ok(Map::RingBuf(again(data)?)),
-        Map::Array(data) => Ok(Map::Array(again(data)?)),
+        Map::ProgramArray(data) => Ok(Map::ProgramArray(reopen(data)?)),
+        Map::RingBuf(data) => Ok(Map::RingBuf(reopen(data)?)),
+        Map::Array(data) => Ok(Map::Array(reopen(data)?)),
         _ => Err(MapsError::Missing(name).into()),
     }
 }
@@ -109,7 +109,7 @@ fn open(map: &'static str, source: MapError) -> DatapathError {
 impl Watch {
     /// Whether the data plane was closed or reopened. Drop this watch before starting another, because both
     /// may use the same program slots.
-    pub fn is_over(&self) -> bool {
+    pub fn is_stale(&self) -> bool {
         self.alive_token.strong_count() == 0
     }
 
@@ -119,9 +119,9 @@ impl Watch {
     /// When the next sampling window cannot be started. The programs then report fewer packets.
     pub fn read(&mut self, mut each: impl FnMut(FlowSample)) -> Result<(), DatapathError> {
         let window = self.window.get(&0, 0);
-        let window = window.map_err(|source| MapsError::Read { map: PIECE, source })?;
+        let window = window.map_err(|source| MapsError::Read { map: WINDOW, source })?;
         let begun = self.window.set(0, window.wrapping_add(1), 0);
-        begun.map_err(|source| MapsError::Write { map: PIECE, source })?;
+        begun.map_err(|source| MapsError::Write { map: WINDOW, source })?;
         while let Some(record) = self.samples.next() {
             each(decode(&from_bytes(&record)));
         }
@@ -143,13 +143,13 @@ impl Drop for Watch {
 
 fn decode(sample: &Sample) -> FlowSample {
     let end = |address: Address, port_be: u16| SocketAddr::new(ip(address), u16::from_be(port_be));
-    let has = |address: Address| (!address.is_none()).then_some(address);
+    let non_zero = |address: Address| (!address.is_none()).then_some(address);
     FlowSample {
-        ends: has(sample.source).map(|source| {
+        endpoints: non_zero(sample.source).map(|source| {
             let destination = end(sample.destination, sample.destination_port_be);
             (end(source, sample.source_port_be), destination)
         }),
-        task: has(sample.task).map(|task| end(task, sample.task_port_be)),
+        task: non_zero(sample.task).map(|task| end(task, sample.task_port_be)),
         network: sample.network,
         ifindex: sample.ifindex,
         entry: sample.entry,

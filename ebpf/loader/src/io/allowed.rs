@@ -51,7 +51,7 @@ impl AllowedSets {
 
     /// Returns the number of the set with these networks, and writes the set if it is new. Returns 0 for an
     /// empty list.
-    pub fn number(&mut self, networks: &[IpNet]) -> Result<u32, MapsError> {
+    pub fn intern(&mut self, networks: &[IpNet]) -> Result<u32, MapsError> {
         if networks.is_empty() {
             return Ok(0);
         }

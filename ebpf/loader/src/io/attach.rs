@@ -45,7 +45,7 @@ pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<
         .attach_with_options(&interface, TcAttachType::Ingress, options)
         .map_err(failed)?;
     let link = program.take_link(id).map_err(failed)?;
-    let link: FdLink = link.try_into().map_err(|source| AttachError::Keep {
+    let link: FdLink = link.try_into().map_err(|source| AttachError::IntoFdLink {
         program: point.program.name(),
         ifindex: point.ifindex,
         source,
@@ -83,7 +83,7 @@ fn replace_link(object: &mut Ebpf, path: &Path, point: AttachPoint) -> Result<bo
             });
         }
     };
-    let keep = |source| AttachError::Keep {
+    let keep = |source| AttachError::IntoFdLink {
         program: point.program.name(),
         ifindex: point.ifindex,
         source,

@@ -86,7 +86,7 @@ pub enum AttachError {
         source: ProgramError,
     },
     #[error("keep the link of {program} on interface {ifindex}: {}", chain(source))]
-    Keep {
+    IntoFdLink {
         program: &'static str,
         ifindex: u32,
         source: LinkError,

@@ -39,7 +39,7 @@ pub enum CgroupError {
         source: ProgramError,
     },
     #[error("keep the link of {program}: {}", chain(source))]
-    Keep {
+    IntoFdLink {
         program: &'static str,
         source: LinkError,
     },
@@ -133,7 +133,7 @@ fn attach_one(object: &mut Ebpf, pins: &Path, program: &'static str) -> Result<(
     let link = loaded.take_link(id).map_err(failed)?;
     let link: FdLink = link
         .try_into()
-        .map_err(|source| CgroupError::Keep { program, source })?;
+        .map_err(|source| CgroupError::IntoFdLink { program, source })?;
     // The pin keeps the link alive, so the descriptor can be closed.
     drop(
         link.pin(&path)

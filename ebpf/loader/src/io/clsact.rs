@@ -55,7 +55,7 @@ pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<
 
 /// Replaces the filter's program. Returns `false` if the interface or the filter no longer exists.
 pub fn replace(object: &mut Ebpf, pins: &Path, point: AttachPoint) -> Result<bool, AttachError> {
-    let Some(interface) = existing(point)? else {
+    let Some(interface) = interface_name(point)? else {
         return Ok(false);
     };
     let program = object::get(object, point.program)?;
@@ -79,7 +79,7 @@ pub fn replace(object: &mut Ebpf, pins: &Path, point: AttachPoint) -> Result<boo
 /// Detaches the program. A missing interface or filter is not an error.
 pub fn detach(pins: &Path, attachment: Attachment) -> Result<(), AttachError> {
     let point = attachment.point;
-    if let Some(interface) = existing(point)? {
+    if let Some(interface) = interface_name(point)? {
         match filter(pins, &interface).and_then(Link::detach) {
             Err(source) if !is_gone(&source) => {
                 return Err(AttachError::Detach {
@@ -96,7 +96,7 @@ pub fn detach(pins: &Path, attachment: Attachment) -> Result<(), AttachError> {
 }
 
 /// Returns the name of the interface, or `None` if the interface is gone.
-fn existing(point: AttachPoint) -> Result<Option<String>, AttachError> {
+fn interface_name(point: AttachPoint) -> Result<Option<String>, AttachError> {
     match device::name(point.ifindex) {
         Ok(name) => Ok(Some(name)),
         Err(DeviceError::Name { source, .. }) if source.raw_os_error() == Some(libc::ENXIO) => Ok(None),

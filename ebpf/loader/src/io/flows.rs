@@ -8,7 +8,7 @@ use skep_ebpf_common::state::HalfOpen;
 use skep_ebpf_common::state::is_open;
 use skep_ebpf_common::{FlowKey, FlowValue, LAYOUT};
 
-use crate::io::raw_map::{Added, RawMap, RawMapError, bytes, from_bytes};
+use crate::io::raw_map::{AddOutcome, RawMap, RawMapError, bytes, from_bytes};
 use crate::tables::TableUsage;
 
 pub const ESTABLISHED: &str = "FLOWS";
@@ -58,7 +58,7 @@ impl FlowTable {
             return Ok(false);
         };
         let added = established.map.add(bytes(key), bytes(&value))?;
-        Ok(added == Added::Yes && self.map.remove(bytes(key))?)
+        Ok(added == AddOutcome::Inserted && self.map.remove(bytes(key))?)
     }
 
     pub fn limit(&self) -> u32 {
@@ -88,7 +88,7 @@ impl HalfOpenTables {
     }
 
     /// The usual table for this flow.
-    pub fn of(&self, key: &FlowKey) -> &FlowTable {
+    pub fn table_for(&self, key: &FlowKey) -> &FlowTable {
         &self.0[HalfOpen::of(key.kind, key.protocol) as usize]
     }
 }
@@ -110,45 +110,53 @@ impl Pressure {
     }
 }
 
-/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow entries have changed, it also needs two converters: one in [`take`], and one in the programs' `flows::adopt`.
+/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow entries have changed, it also needs two converters: one in [`copy_from_layout`], and one in the programs' `flows::adopt`.
 pub fn is_readable(layout: u32) -> bool {
     layout == LAYOUT
 }
 
 /// The result of copying flows from another layout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct CopyStats {
     pub flows: u64,
     /// Flows that were not copied, usually because a packet had already migrated them.
-    pub known: u64,
+    pub skipped: u64,
     /// Established flows that did not fit into the established table.
-    pub crowded: u64,
+    pub overflowed: u64,
 }
 
 /// Copies the flows from another layout's directory. Existing entries are newer, so they are not overwritten.
-pub fn take(from: &Path, established: &FlowTable, half_open: &HalfOpenTables) -> Result<Taken, RawMapError> {
-    let mut taken = Taken::default();
+pub fn copy_from_layout(
+    from: &Path,
+    established: &FlowTable,
+    half_open: &HalfOpenTables,
+) -> Result<CopyStats, RawMapError> {
+    let mut stats = CopyStats::default();
     let [.., busy] = &half_open.0;
     for name in [ESTABLISHED].into_iter().chain(HALF_OPEN) {
         let mut flows: Vec<(FlowKey, FlowValue)> = Vec::new();
         FlowTable::open(from, name)?.walk(|key, value| flows.push((key, value)))?;
         for (key, value) in &flows {
-            let half_open = if name == BUSY { busy } else { half_open.of(key) };
+            let half_open = if name == BUSY {
+                busy
+            } else {
+                half_open.table_for(key)
+            };
             let key = bytes(key);
             let is_established = name == ESTABLISHED && is_open(value);
-            let mut added = Added::Full;
+            let mut added = AddOutcome::Full;
             if is_established {
                 added = established.map.add(key, bytes(value))?;
-                taken.crowded += u64::from(added == Added::Full);
+                stats.overflowed += u64::from(added == AddOutcome::Full);
             }
-            if added == Added::Full {
+            if added == AddOutcome::Full {
                 added = half_open.map.add(key, bytes(value))?;
             }
             match added {
-                Added::Yes => taken.flows += 1,
-                Added::Known | Added::Full => taken.known += 1,
+                AddOutcome::Inserted => stats.flows += 1,
+                AddOutcome::Exists | AddOutcome::Full => stats.skipped += 1,
             }
         }
     }
-    Ok(taken)
+    Ok(stats)
 }

@@ -9,7 +9,7 @@ use crate::io::attach_point::Hook;
 
 const MIN_VERSION: (u32, u32) = (6, 1);
 /// First kernel with tcx links (commit e420bed02507).
-const TCX: (u32, u32) = (6, 6);
+const MIN_TCX_VERSION: (u32, u32) = (6, 6);
 /// The required capabilities, each with its number, name and purpose (capabilities(7)).
 const CAPABILITIES: [(u32, &str, &str); 2] = [
     (12, "CAP_NET_ADMIN", "attach programs to interfaces"),
@@ -33,7 +33,7 @@ pub fn check_kernel() -> Result<(), Vec<String>> {
         },
         Err(error) => missing.push(format!("cannot ask the kernel for its version: {error}")),
     }
-    match fs::read_to_string("/proc/self/status").map(|status| effective(&status)) {
+    match fs::read_to_string("/proc/self/status").map(|status| effective_capabilities(&status)) {
         Ok(Some(granted)) => {
             for (number, name, purpose) in CAPABILITIES {
                 if granted & (1 << number) == 0 {
@@ -52,7 +52,7 @@ pub fn check_kernel() -> Result<(), Vec<String>> {
 /// How this kernel attaches programs to interfaces.
 pub fn hook() -> Hook {
     let found = uname().ok().and_then(|u| version(&u.release().to_string_lossy()));
-    if found.is_some_and(|found| found >= TCX) {
+    if found.is_some_and(|found| found >= MIN_TCX_VERSION) {
         Hook::Tcx
     } else {
         Hook::Clsact
@@ -64,7 +64,7 @@ fn version(release: &str) -> Option<(u32, u32)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-fn effective(status: &str) -> Option<u64> {
+fn effective_capabilities(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
     u64::from_str_radix(line.trim(), 16).ok()
 }
@@ -82,7 +82,10 @@ mod tests {
 
     #[test]
     fn capabilities_of_a_process() {
-        assert_eq!(effective("Name:\tx\nCapEff:\t0000000000001000\n"), Some(1 << 12));
-        assert_eq!(effective("Name:\tx\n"), None);
+        assert_eq!(
+            effective_capabilities("Name:\tx\nCapEff:\t0000000000001000\n"),
+            Some(1 << 12)
+        );
+        assert_eq!(effective_capabilities("Name:\tx\n"), None);
     }
 }

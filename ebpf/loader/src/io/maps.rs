@@ -67,17 +67,17 @@ pub fn check(pins: &Path) -> Result<(), MapsError> {
 pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
     const SHARED: [&str; 2] = ["DIALED", "ROUTES"];
     for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {
-        let own = pins.join(name);
+        let target = pins.join(name);
         for path in older
             .iter()
             .map(|pins| pins.join(name))
             .filter(|path| path.exists())
         {
             let info = MapInfo::from_pin(&path).map_err(|source| MapsError::Open { map: name, source })?;
-            if own.exists() || (info.key_size() as usize, info.value_size() as usize) != (key, value) {
+            if target.exists() || (info.key_size() as usize, info.value_size() as usize) != (key, value) {
                 continue;
             }
-            fs::hard_link(&path, &own).map_err(|source| MapsError::Share { path, source })?;
+            fs::hard_link(&path, &target).map_err(|source| MapsError::Share { path, source })?;
         }
     }
     Ok(())

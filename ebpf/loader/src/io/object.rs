@@ -14,7 +14,7 @@ use skep_common::{FileError, chain};
 use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
 
 use crate::core::linkage::without_global_contexts;
-use crate::core::sizes::{half_open_flows, max_routes, samples};
+use crate::core::sizes::{half_open_flows, max_routes, sample_buffer_size};
 use crate::io::flows::HALF_OPEN;
 use crate::io::netns::{self, CookieError};
 use crate::io::program_cache;
@@ -28,10 +28,10 @@ const KERNEL_BTF: &str = "/sys/kernel/btf/vmlinux";
 
 /// The maps through which the programs read the previous layout's tables, each with the name of that table's
 /// pin.
-const BEFORE: [(&str, &str); 2] = [("FLOWS_BEFORE", "FLOWS"), ("FRAGMENTS_BEFORE", "FRAGMENTS")];
+const PREVIOUS_MAPS: [(&str, &str); 2] = [("FLOWS_BEFORE", "FLOWS"), ("FRAGMENTS_BEFORE", "FRAGMENTS")];
 /// The maps for the previous layout's half-open tables, in the order of [`HALF_OPEN`]. `HALF_OPEN_BUSY` has
 /// no such map, so its flows are found only after they are copied.
-const HALF_OPEN_BEFORE: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFORE"];
+const PREVIOUS_HALF_OPEN_MAPS: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFORE"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {
@@ -50,7 +50,7 @@ pub enum ObjectError {
     #[error("the eBPF object has no {0}")]
     Missing(&'static str),
     #[error("set up the tail call to program {program}: {}", chain(source))]
-    Continue { program: &'static str, source: MapError },
+    TailCall { program: &'static str, source: MapError },
     #[error("load program {program}: {}", chain(source))]
     Program {
         program: &'static str,
@@ -109,7 +109,7 @@ pub struct Source<'a> {
     /// Whether another layout's programs handle the packets until the gate opens.
     pub gated: bool,
     /// The pin directory of another layout, whose flows the programs also look up.
-    pub flows_of: Option<&'a Path>,
+    pub previous_flows: Option<&'a Path>,
 }
 
 /// Loads all programs except the IPv6 and socket programs. A kernel that refuses the socket programs can thus
@@ -117,14 +117,17 @@ pub struct Source<'a> {
 pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     check_programs()?;
     let gated = u32::from(source.gated);
-    let moving = u32::from(source.flows_of.is_some());
+    let moving = u32::from(source.previous_flows.is_some());
     let cookie = netns::cookie()?;
     let half_open = half_open_flows(source.max_flows);
     // The sample buffer has a minimum size, so an unknown CPU count is harmless.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     // The cache key must cover all settings below, except the size of `SAMPLES`, which no cached program
     // uses.
-    let settings = format!("{:?}", (config, cookie, source.max_flows, gated, source.flows_of));
+    let settings = format!(
+        "{:?}",
+        (config, cookie, source.max_flows, gated, source.previous_flows)
+    );
     let bytes = for_this_kernel(source.object)?;
     let shared_maps = program_cache::begin(source.pins, source.object, &settings)?;
     let mut loader = EbpfLoader::new();
@@ -139,7 +142,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
         .map_max_entries("HALF_OPEN_UDP", half_open_flows(source.max_flows / 2))
         .map_max_entries("HALF_OPEN_VIP", half_open_flows(source.max_flows / 2))
         .map_max_entries("HALF_OPEN_BUSY", half_open_flows(source.max_flows / 2))
-        .map_max_entries("SAMPLES", samples(processors))
+        .map_max_entries("SAMPLES", sample_buffer_size(processors))
         .override_global("HALF_OPEN_FLOWS", &half_open, true)
         .override_global("GATED", &gated, true)
         .override_global("MOVING", &moving, true)
@@ -158,11 +161,11 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
         .override_global("NODE_COOKIE", &cookie, true)
         // A socket storage map cannot declare that it is pinned.
         .map_pin_path("DIALED", source.pins.join("DIALED"));
-    if let Some(previous) = source.flows_of {
-        for (map, old) in BEFORE {
+    if let Some(previous) = source.previous_flows {
+        for (map, old) in PREVIOUS_MAPS {
             loader.map_pin_path(map, previous.join(old));
         }
-        for (map, old) in HALF_OPEN_BEFORE.into_iter().zip(HALF_OPEN) {
+        for (map, old) in PREVIOUS_HALF_OPEN_MAPS.into_iter().zip(HALF_OPEN) {
             loader.map_pin_path(map, previous.join(old));
         }
     }
@@ -199,11 +202,11 @@ fn load_all(object: &mut Ebpf, pins: &Path, names: &[&'static str]) -> Result<()
         .partition(|name| program_cache::path(pins, name).exists());
     for program in pinned {
         let found = SchedClassifier::from_pin(program_cache::path(pins, program));
-        *named(object, program)? = found.map_err(not_loaded(program))?;
+        *classifier_mut(object, program)? = found.map_err(load_error(program))?;
     }
     load_in_parallel(object, &missing)?;
     for program in missing {
-        let pinned = named(object, program)?.pin(program_cache::path(pins, program));
+        let pinned = classifier_mut(object, program)?.pin(program_cache::path(pins, program));
         pinned.map_err(|source| ObjectError::Pin { program, source })?;
     }
     Ok(())
@@ -230,23 +233,23 @@ fn load_in_parallel(object: &mut Ebpf, names: &[&'static str]) -> Result<(), Obj
 }
 
 fn load_one(program: &mut aya::programs::Program, name: &'static str) -> Result<(), ObjectError> {
-    let failed = not_loaded(name);
+    let failed = load_error(name);
     let program: &mut SchedClassifier = program.try_into().map_err(failed)?;
     program.load().map_err(failed)
 }
 
-fn not_loaded(program: &'static str) -> impl Fn(ProgramError) -> ObjectError + Copy {
+fn load_error(program: &'static str) -> impl Fn(ProgramError) -> ObjectError + Copy {
     move |source| ObjectError::Program { program, source }
 }
 
 /// Stores a program in `PROGRAMS`. It stays there while the map is pinned.
 fn set_tail_call(object: &mut Ebpf, name: &'static str, slot: u32) -> Result<(), ObjectError> {
     const MAP: &str = "PROGRAMS";
-    let failed = not_loaded(name);
-    let program = named(object, name)?.fd().map_err(failed)?;
+    let failed = load_error(name);
+    let program = classifier_mut(object, name)?.fd().map_err(failed)?;
     let program = program.try_clone().map_err(|source| failed(source.into()))?;
     let map = object.map_mut(MAP).ok_or(ObjectError::Missing(MAP))?;
-    let set = |source| ObjectError::Continue {
+    let set = |source| ObjectError::TailCall {
         program: name,
         source,
     };
@@ -262,11 +265,11 @@ pub fn load_into_slot(
     slot: u32,
     programs: &mut ProgramArray<MapData>,
 ) -> Result<(), ObjectError> {
-    let failed = not_loaded(name);
-    let program = named(object, name)?;
+    let failed = load_error(name);
+    let program = classifier_mut(object, name)?;
     program.load().map_err(failed)?;
     let put = program.fd().map_err(failed).and_then(|fd| {
-        programs.set(slot, fd, 0).map_err(|source| ObjectError::Continue {
+        programs.set(slot, fd, 0).map_err(|source| ObjectError::TailCall {
             program: name,
             source,
         })
@@ -277,12 +280,15 @@ pub fn load_into_slot(
 
 /// A loaded program.
 pub fn get(object: &mut Ebpf, program: Program) -> Result<&mut SchedClassifier, ObjectError> {
-    named(object, program.name())
+    classifier_mut(object, program.name())
 }
 
-fn named<'a>(object: &'a mut Ebpf, name: &'static str) -> Result<&'a mut SchedClassifier, ObjectError> {
+fn classifier_mut<'a>(
+    object: &'a mut Ebpf,
+    name: &'static str,
+) -> Result<&'a mut SchedClassifier, ObjectError> {
     let found = object.program_mut(name).ok_or(ObjectError::Missing(name))?;
-    found.try_into().map_err(not_loaded(name))
+    found.try_into().map_err(load_error(name))
 }
 
 /// Name, translated size in bytes and verified instructions of each loaded program.
@@ -293,11 +299,11 @@ pub fn sizes(object: &mut Ebpf) -> Result<Vec<(&'static str, u32, u32)>, ObjectE
         .map(|program| program.name())
         .chain(v6)
         .collect();
-    names.retain(|name| named(object, name).is_ok_and(|program| program.fd().is_ok()));
+    names.retain(|name| classifier_mut(object, name).is_ok_and(|program| program.fd().is_ok()));
     names
         .into_iter()
         .map(|name| {
-            let info = named(object, name)?.info().map_err(not_loaded(name))?;
+            let info = classifier_mut(object, name)?.info().map_err(load_error(name))?;
             Ok((
                 name,
                 info.size_translated().unwrap_or(0),

@@ -17,9 +17,9 @@ use skep_common::{FileError, chain};
 use crate::io::bpffs;
 
 /// Name prefixes for program pins, for the directory with the hash, and for temporary map pins.
-const PROGRAM: &str = "program_";
-const STAMP: &str = "build_";
-const TEMPORARY: &str = "lent_";
+const PROGRAM_PREFIX: &str = "program_";
+const STAMP_PREFIX: &str = "build_";
+const TEMPORARY_PREFIX: &str = "lent_";
 
 /// The maps that attached programs use but that have no pin. `WATCH` must not keep a pin, because the kernel clears it only when no handle is left.
 const UNPINNED: [&str; 15] = [
@@ -59,7 +59,7 @@ enum ReuseError {
 
 /// The pin path of a cached program.
 pub fn path(pins: &Path, program: &str) -> PathBuf {
-    pins.join(format!("{PROGRAM}{program}"))
+    pins.join(format!("{PROGRAM_PREFIX}{program}"))
 }
 
 /// Removes the pinned programs unless they match this object and these settings. Attached programs keep
@@ -78,25 +78,25 @@ pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static
         }
     }
     // Remove the programs before the hash, so that no program is ever pinned beside the hash of another build.
-    named(pins, PROGRAM)?.try_for_each(|pin| bpffs::remove(&pin))?;
-    named(pins, STAMP)?.try_for_each(|old| bpffs::remove_directory(&old))?;
+    with_prefix(pins, PROGRAM_PREFIX)?.try_for_each(|pin| bpffs::remove(&pin))?;
+    with_prefix(pins, STAMP_PREFIX)?.try_for_each(|old| bpffs::remove_directory(&old))?;
     bpffs::prepare(&stamp)?;
     Ok(Vec::new())
 }
 
 /// Removes the temporary pins that [`begin`] created.
 pub fn unpin_shared_maps(pins: &Path) -> Result<(), FileError> {
-    named(pins, TEMPORARY)?.try_for_each(|pin| bpffs::remove(&pin))
+    with_prefix(pins, TEMPORARY_PREFIX)?.try_for_each(|pin| bpffs::remove(&pin))
 }
 
 fn stamp(object: &[u8], settings: &str) -> String {
     let mut hash = Context::new(&SHA256);
     hash.update(object);
     hash.update(settings.as_bytes());
-    format!("{STAMP}{}", hex::encode(&hash.finish().as_ref()[..16]))
+    format!("{STAMP_PREFIX}{}", hex::encode(&hash.finish().as_ref()[..16]))
 }
 
-fn named(pins: &Path, prefix: &'static str) -> Result<impl Iterator<Item = PathBuf>, FileError> {
+fn with_prefix(pins: &Path, prefix: &'static str) -> Result<impl Iterator<Item = PathBuf>, FileError> {
     let names = bpffs::list(pins)?.into_iter();
     Ok(names
         .filter(move |name| name.starts_with(prefix))
@@ -106,7 +106,7 @@ fn named(pins: &Path, prefix: &'static str) -> Result<impl Iterator<Item = PathB
 /// Temporarily pins the unpinned maps of the cached programs, because aya can reuse a map only through a pin.
 fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseError> {
     let mut ids = BTreeSet::new();
-    for pin in named(pins, PROGRAM)? {
+    for pin in with_prefix(pins, PROGRAM_PREFIX)? {
         ids.extend(ProgramInfo::from_pin(pin)?.map_ids()?.unwrap_or_default());
     }
     let mut shared_maps = BTreeMap::new();
@@ -120,11 +120,11 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
             continue;
         }
         let mut unpinned = UNPINNED.into_iter();
-        match unpinned.find(|long| long.get(..NAME_LENGTH).unwrap_or(long) == name) {
-            Some(long) if !shared_maps.contains_key(long) => {
-                let pin = pins.join(format!("{TEMPORARY}{long}"));
+        match unpinned.find(|full_name| full_name.get(..NAME_LENGTH).unwrap_or(full_name) == name) {
+            Some(full_name) if !shared_maps.contains_key(full_name) => {
+                let pin = pins.join(format!("{TEMPORARY_PREFIX}{full_name}"));
                 MapData::from_id(id)?.pin(&pin)?;
-                shared_maps.insert(long, pin);
+                shared_maps.insert(full_name, pin);
             }
             _ => return Err(ReuseError::UnsharedMap(name.to_string())),
         }

@@ -20,8 +20,8 @@ const LOOKUP_BATCH: c_int = 24;
 /// BPF_NOEXIST: insert only if the key is absent (linux/bpf.h).
 const NOEXIST: u64 = 1;
 /// Entries per system call. The kernel returns ENOSPC if one hash bucket has more.
-const CHUNK: u32 = 4096;
-const MAX_CHUNK: u32 = 1 << 20;
+const BATCH_SIZE: u32 = 4096;
+const MAX_BATCH_SIZE: u32 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RawMapError {
@@ -55,10 +55,10 @@ pub struct RawMap {
 
 /// The result of [`RawMap::add`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Added {
-    Yes,
+pub enum AddOutcome {
+    Inserted,
     /// There is an entry with this key already.
-    Known,
+    Exists,
     Full,
 }
 
@@ -123,9 +123,9 @@ impl RawMap {
             path: self.path.clone(),
             source,
         };
-        let about =
+        let fdinfo =
             std::fs::read_to_string(format!("/proc/self/fdinfo/{}", self.raw_fd())).map_err(failed)?;
-        about
+        fdinfo
             .lines()
             .find_map(|line| line.strip_prefix("memlock:"))
             .and_then(|bytes| bytes.trim().parse().ok())
@@ -134,7 +134,7 @@ impl RawMap {
 
     /// Calls `each` for all entries, in no particular order. Concurrent writes may be missed.
     pub fn walk(&self, mut each: impl FnMut(&[u8], &[u8])) -> Result<(), RawMapError> {
-        let mut capacity = CHUNK;
+        let mut capacity = BATCH_SIZE;
         let (mut keys, mut values) = self.buffers(capacity);
         let mut position: Option<u64> = None;
         loop {
@@ -155,7 +155,7 @@ impl RawMap {
             let ended = match result {
                 Ok(()) => false,
                 Err(error) if error.raw_os_error() == Some(libc::ENOENT) => true,
-                Err(error) if error.raw_os_error() == Some(libc::ENOSPC) && capacity < MAX_CHUNK => {
+                Err(error) if error.raw_os_error() == Some(libc::ENOSPC) && capacity < MAX_BATCH_SIZE => {
                     capacity *= 4;
                     (keys, values) = self.buffers(capacity);
                     continue;
@@ -194,19 +194,19 @@ impl RawMap {
     /// Reads one entry. The types must have the map's sizes.
     pub fn read<K: Pod, V: Pod>(&self, key: &K) -> Result<Option<V>, RawMapError> {
         let mut value = vec![0; size_of::<V>()];
-        let is_there = self.get(bytes(key), &mut value)?;
-        Ok(is_there.then(|| from_bytes(&value)))
+        let exists = self.get(bytes(key), &mut value)?;
+        Ok(exists.then(|| from_bytes(&value)))
     }
 
     /// Writes an entry unless there is one with this key.
-    pub fn add(&self, key: &[u8], value: &[u8]) -> Result<Added, RawMapError> {
+    pub fn add(&self, key: &[u8], value: &[u8]) -> Result<AddOutcome, RawMapError> {
         assert_eq!((key.len(), value.len()), (self.key_size, self.value_size));
         let mut element = self.element(key, value.as_ptr() as u64, NOEXIST);
         // SAFETY: the key and the value have the map's sizes.
         match unsafe { call(UPDATE, &mut element) } {
-            Ok(()) => Ok(Added::Yes),
-            Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(Added::Known),
-            Err(error) if error.raw_os_error() == Some(libc::E2BIG) => Ok(Added::Full),
+            Ok(()) => Ok(AddOutcome::Inserted),
+            Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(AddOutcome::Exists),
+            Err(error) if error.raw_os_error() == Some(libc::E2BIG) => Ok(AddOutcome::Full),
             Err(source) => Err(self.failed("write", source)),
         }
     }

@@ -14,9 +14,9 @@ use crate::io::object::{self, ObjectError, Program};
 const IFINDEX: usize = 40;
 const CB: usize = 48;
 const GSO_SIZE: usize = 176;
-const CONTEXT: usize = 192;
+const CONTEXT_SIZE: usize = 192;
 /// How much a packet may grow, in bytes. An ICMP error adds its own headers to the quoted packet.
-const GROWTH: usize = 512;
+const MAX_GROWTH: usize = 512;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TestRunError {
@@ -77,11 +77,11 @@ pub fn run(
     packet: &TestPacket<'_>,
 ) -> Result<TestOutcome, TestRunError> {
     let name = program.name();
-    let mut context_in = [0_u8; CONTEXT];
+    let mut context_in = [0_u8; CONTEXT_SIZE];
     context_in[IFINDEX..IFINDEX + 4].copy_from_slice(&packet.ifindex.to_ne_bytes());
     context_in[GSO_SIZE..GSO_SIZE + 4].copy_from_slice(&packet.segment_size.to_ne_bytes());
-    let mut context_out = [0_u8; CONTEXT];
-    let mut bytes = vec![0_u8; packet.bytes.len() + GROWTH];
+    let mut context_out = [0_u8; CONTEXT_SIZE];
+    let mut bytes = vec![0_u8; packet.bytes.len() + MAX_GROWTH];
     let options = TestRunOptions {
         data_in: Some(packet.bytes),
         data_out: Some(&mut bytes),
@@ -97,22 +97,22 @@ pub fn run(
             source,
         })?;
     bytes.truncate(result.data_size_out as usize);
-    let note = |slot: usize| u32::from_ne_bytes(context_out[CB..].as_chunks::<4>().0[slot]);
-    let nonsense = || TestRunError::Verdict {
+    let cb = |slot: usize| u32::from_ne_bytes(context_out[CB..].as_chunks::<4>().0[slot]);
+    let invalid_verdict = || TestRunError::Verdict {
         program: name,
-        verdict: note(0),
-        reason: note(1),
+        verdict: cb(0),
+        reason: cb(1),
     };
-    let verdict = match note(0) {
+    let verdict = match cb(0) {
         VERDICT_PASS => Verdict::Pass,
         VERDICT_REDIRECT => Verdict::Redirect {
-            how: note(1),
-            ifindex: note(2),
-            vni: note(3),
-            remote: note(4),
+            how: cb(1),
+            ifindex: cb(2),
+            vni: cb(3),
+            remote: cb(4),
         },
-        VERDICT_DROP => Verdict::Drop(DropReason::from_number(note(1)).ok_or_else(nonsense)?),
-        _ => return Err(nonsense()),
+        VERDICT_DROP => Verdict::Drop(DropReason::from_number(cb(1)).ok_or_else(invalid_verdict)?),
+        _ => return Err(invalid_verdict()),
     };
     Ok(TestOutcome {
         verdict,

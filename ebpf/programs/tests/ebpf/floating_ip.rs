@@ -145,7 +145,9 @@ fn a_hand_over_loses_nothing_in_either_direction() {
     for at in [2, 0, 1] {
         let own = (at == 2).then_some(until);
         let mut liveness = lab.nodes[at].liveness();
-        liveness.hold(IpAddr::V4(ADDRESS), Some(3), own).expect("hold");
+        liveness
+            .set_active_node(IpAddr::V4(ADDRESS), Some(3), own)
+            .expect("hold");
         send(&mut client, &mut task, b"to");
         send(&mut task, &mut client, b"from");
     }

@@ -136,8 +136,12 @@ fn set_active_node(lab: &mut Lab, node: Option<u32>, until: Option<Duration>) {
     let now = Datapath::monotonic_ns().expect("a clock");
     let until = until.map(|lease| now + lease.as_nanos() as u64);
     let mut liveness = lab.nodes[0].liveness();
-    liveness.hold(IpAddr::V4(SHARED), node, until).expect("hold");
-    liveness.hold(IpAddr::V4(DEDICATED), node, until).expect("hold");
+    liveness
+        .set_active_node(IpAddr::V4(SHARED), node, until)
+        .expect("hold");
+    liveness
+        .set_active_node(IpAddr::V4(DEDICATED), node, until)
+        .expect("hold");
 }
 
 #[test]

@@ -89,7 +89,14 @@ fn who_watches_sees_senders_receivers_and_reasons() {
     let all = read(&mut watch);
     let seen: Vec<_> = all
         .iter()
-        .map(|seen| (seen.ends.expect("headers"), seen.task, seen.network, seen.dropped))
+        .map(|seen| {
+            (
+                seen.endpoints.expect("headers"),
+                seen.task,
+                seen.network,
+                seen.dropped,
+            )
+        })
         .collect();
     let client = at(CLIENT, 40_000);
     let here = at(HERE, 40_000);

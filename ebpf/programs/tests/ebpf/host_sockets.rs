@@ -418,11 +418,11 @@ fn without_cgroups_the_rest_works_and_the_report_says_so() {
     };
     let words = "no cgroup2 file system is mounted with its root";
     assert!(
-        matches!(dialed, SocketProblem::NotDialed(reason) if reason == words),
+        matches!(dialed, SocketProblem::NoLocalAccess(reason) if reason == words),
         "{dialed}"
     );
     assert!(
-        matches!(guarded, SocketProblem::NotGuarded(reason) if reason == words),
+        matches!(guarded, SocketProblem::NoBindGuard(reason) if reason == words),
         "{guarded}"
     );
     let output = fetch(&lab.client, lab.nodes[0].address, 8080).expect("clients are served");

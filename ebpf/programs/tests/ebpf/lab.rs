@@ -242,7 +242,7 @@ impl Lab {
             datapath: None,
             uplink,
             hook: self.hook,
-            build: Build::THIS,
+            build: Build::EMBEDDED,
             tunnel,
         }
     }
@@ -398,7 +398,7 @@ impl Lab {
             let own = (at == node).then_some(until);
             other
                 .liveness()
-                .hold(IpAddr::V4(address), Some(holder), own)
+                .set_active_node(IpAddr::V4(address), Some(holder), own)
                 .expect("hold");
         }
     }

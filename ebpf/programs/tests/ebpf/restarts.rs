@@ -268,7 +268,7 @@ fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
 /// rejects it.
 fn unverifiable_object() -> &'static [u8] {
     let exit = [0x95, 0, 0, 0, 0, 0, 0, 0];
-    let mut object = Build::THIS.object.to_vec();
+    let mut object = Build::EMBEDDED.object.to_vec();
     for section in code(&object) {
         for instruction in object[section].chunks_exact_mut(8).filter(|bytes| *bytes == exit) {
             // r0 = *(u64 *)(r9 + 0), and r9 was never written.
@@ -365,7 +365,7 @@ fn a_node_without_its_agent_keeps_its_flows_and_is_the_second_choice() {
     let (mut elsewhere, mut others): (Vec<TcpStream>, Vec<TcpStream>) =
         streams.into_iter().partition(is_elsewhere);
     let mut liveness = lab.nodes[0].with(|d| d.liveness()).expect("handles");
-    liveness.silent(2).expect("mark");
+    liveness.mark_agent_down(2).expect("mark");
     for stream in elsewhere.iter_mut().chain(&mut others) {
         assert_eq!(exchange(stream).expect("goes on"), "said\n");
     }
@@ -424,7 +424,7 @@ fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
         let marked = if gone {
             liveness.mark(2, false)
         } else {
-            liveness.silent(2)
+            liveness.mark_agent_down(2)
         };
         marked.expect("mark");
         let mut streams: Vec<TcpStream> = (0..16).map(|_| connect()).collect();

@@ -120,7 +120,7 @@ fn deepest(functions: &BTreeMap<Location, Function>, place: Location) -> (u32, V
 
 #[test]
 fn the_stack_is_deep_enough_on_every_kernel() {
-    let file = skep_ebpf_loader::Build::THIS.object.to_vec();
+    let file = skep_ebpf_loader::Build::EMBEDDED.object.to_vec();
     let object = object::File::parse(&*file).expect("an ELF file");
     let functions = functions(&object);
     let called: BTreeSet<&Location> = functions.values().flat_map(|function| &function.calls).collect();

@@ -37,9 +37,9 @@ struct StackNames {
 
 /// Builds the routing table without backends, which do not affect the names. Returns `None` if the gateway is off.
 pub fn routing_table(state: &ClusterState, previous: Option<&Table>) -> Option<Table> {
-    let items = routes(state);
-    let gateway = items.gateways.into_values().next()?;
-    let services = items.exposed.into_values().map(|service| ExposedService {
+    let assignments = routes(state);
+    let gateway = assignments.gateways.into_values().next()?;
+    let services = assignments.exposed.into_values().map(|service| ExposedService {
         id: service.service_id,
         name: service.name,
         stack: service.stack,
@@ -58,32 +58,35 @@ pub fn routing_table(state: &ClusterState, previous: Option<&Table>) -> Option<T
     Some(Table::new(&feed, previous))
 }
 
-fn hosts(items: BTreeMap<String, HostResolution>) -> Hosts {
-    let host = |item: HostResolution| Host {
-        meant: item.display_names,
-        obstacle: item.error,
+fn hosts(resolutions: BTreeMap<String, HostResolution>) -> Hosts {
+    let host = |resolution: HostResolution| Host {
+        meant: resolution.display_names,
+        obstacle: resolution.error,
         addresses: Vec::new(),
     };
-    items.into_iter().map(|(name, item)| (name, host(item))).collect()
+    resolutions
+        .into_iter()
+        .map(|(name, resolution)| (name, host(resolution)))
+        .collect()
 }
 
 /// The certificates that the routers need. No name is in two of them.
 pub fn desired_certificates(table: &Table) -> Vec<DesiredCertificate> {
     let mut stacks: BTreeMap<String, StackNames> = BTreeMap::new();
-    for wanted in table.hosts_with_tls() {
-        let owner = if wanted.stack.is_empty() {
-            wanted.service
+    for tls_hosts in table.hosts_with_tls() {
+        let owner = if tls_hosts.stack.is_empty() {
+            tls_hosts.service
         } else {
-            wanted.stack
+            tls_hosts.stack
         };
         let requested = stacks.entry(owner).or_default();
-        requested.routed.extend(wanted.routed);
-        if wanted.is_one {
-            requested.sets.push(wanted.names.into_iter().collect());
+        requested.routed.extend(tls_hosts.routed);
+        if tls_hosts.is_one {
+            requested.sets.push(tls_hosts.names.into_iter().collect());
         } else {
             requested
                 .sets
-                .extend(wanted.names.into_iter().map(|name| Names::from([name])));
+                .extend(tls_hosts.names.into_iter().map(|name| Names::from([name])));
         }
     }
     group_by_owner(&stacks)

@@ -41,8 +41,8 @@ impl Inventory {
             let first = old.names.first().map_or("", String::as_str);
             let mut longer = by_name
                 .covering(first)
-                .filter(|(_, one)| one.not_after > old.not_after);
-            !longer.any(|(_, one)| old.names.iter().all(|name| covers(&one.names, name)))
+                .filter(|(_, other)| other.not_after > old.not_after);
+            !longer.any(|(_, other)| old.names.iter().all(|name| covers(&other.names, name)))
         })
     }
 

@@ -30,15 +30,15 @@ pub fn from_title(title: &str) -> Names {
 }
 
 /// The name of a secret or config, such as `gateway-shop.example.com-1f0c22ab`. The suffix is a hash of `content`.
-pub fn object_name(kind: &str, what: &str, content: &[u8]) -> String {
+pub fn object_name(kind: &str, subject: &str, content: &[u8]) -> String {
     let is_allowed = |character: &char| character.is_ascii_alphanumeric() || "-.".contains(*character);
     let hash = hex::encode(&digest(&SHA256, content).as_ref()[..4]);
-    let what: String = what
+    let subject: String = subject
         .chars()
         .filter(is_allowed)
         .take(MAX_DESCRIPTION_CHARS)
         .collect();
-    format!("{kind}-{}-{hash}", what.trim_matches(['.', '-']))
+    format!("{kind}-{}-{hash}", subject.trim_matches(['.', '-']))
 }
 
 #[cfg(test)]

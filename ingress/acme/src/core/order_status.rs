@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use skep_orchestrator::gateway::gateway;
-use skep_orchestrator::state::{ClusterState, is_wanted, serves};
+use skep_orchestrator::state::{ClusterState, serves, should_run};
 
 use super::inventory::ChallengeResponse;
 use super::names::Names;
@@ -100,7 +100,7 @@ pub fn gateway_applied_index(state: &ClusterState, tables: &BTreeMap<String, u64
     let tasks = state
         .tasks
         .values()
-        .filter(|task| task.service_id == gateway.id && is_wanted(task));
+        .filter(|task| task.service_id == gateway.id && should_run(task));
     tasks.clone().find(|task| serves(state, task))?;
     let nodes = tasks.filter(|task| state.may_run(&task.node_id));
     nodes

@@ -62,7 +62,7 @@ pub enum Step<'a> {
 
 pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
     let planner = Planner::new(input);
-    let (kept, abandoned) = planner.partition_orders();
+    let (active, abandoned) = planner.partition_orders();
     let secret = PayloadKind::Secret;
     let config = PayloadKind::Config;
     let mut steps: Vec<Step<'a>> = Vec::new();
@@ -70,7 +70,7 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
     for order in abandoned {
         remove(secret, &order.id, "it is not needed any more");
     }
-    let in_flight = || kept.iter().filter(|order| order.progress.is_in_flight());
+    let in_flight = || active.iter().filter(|order| order.progress.is_in_flight());
     let pending_names: BTreeSet<&String> = in_flight().flat_map(|order| &order.names).collect();
     for response in input
         .inventory
@@ -90,7 +90,7 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
     }
     steps.extend(in_flight().map(|order| Step::Advance { order }));
     let mut due = Vec::new();
-    for order in kept.iter().filter(|order| !order.progress.is_in_flight()) {
+    for order in active.iter().filter(|order| !order.progress.is_in_flight()) {
         let parts = order.progress.split(&order.names);
         if !parts.is_empty() {
             steps.push(Step::Split { order, parts });
@@ -98,7 +98,7 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
             due.push((order.names.clone(), Some(*order)));
         }
     }
-    due.extend(planner.unordered(&kept).into_iter().map(|names| (names, None)));
+    due.extend(planner.unordered(&active).into_iter().map(|names| (names, None)));
     steps.extend(planner.admitted_steps(due));
     steps.extend(planner.renewal_queries().take(MAX_RENEWAL_QUERIES));
     steps
@@ -126,8 +126,8 @@ impl<'s, 'a> Planner<'s, 'a> {
                 .desired_index
                 .extend(desired.names.iter().map(|name| (name.as_str(), position)));
         }
-        let wanted = input.desired.iter().flat_map(|desired| &desired.names);
-        planner.in_use = wanted
+        let desired_names = input.desired.iter().flat_map(|desired| &desired.names);
+        planner.in_use = desired_names
             .flat_map(|name| planner.covering(name))
             .map(|stored| stored.id.as_str())
             .collect();
@@ -164,16 +164,16 @@ impl<'s, 'a> Planner<'s, 'a> {
     fn admitted_steps(&self, due: Vec<(Names, Option<&'a Order>)>) -> Vec<Step<'a>> {
         let PlanInput {
             now,
-            desired: wanted,
-            attempts: tries,
-            applied_index: followed,
+            desired: certificates,
+            attempts: recent_attempts,
+            applied_index: applied,
             ..
         } = *self.input;
-        if followed.is_none() {
+        if applied.is_none() {
             return Vec::new();
         }
         let waiting = due.into_iter().filter_map(|(names, order)| {
-            let desired = &wanted[*self.desired_index.get(names.first()?.as_str())?];
+            let desired = &certificates[*self.desired_index.get(names.first()?.as_str())?];
             Some(Candidate {
                 owners: &desired.owners,
                 failures: order.map_or(0, |order| order.progress.failures),
@@ -183,7 +183,7 @@ impl<'s, 'a> Planner<'s, 'a> {
             })
         });
         let has_failed = |tried: &Attempt| tried.names.iter().any(|name| self.is_missing(name));
-        let chosen = admit(waiting.collect(), tries, has_failed, now).into_iter();
+        let chosen = admit(waiting.collect(), recent_attempts, has_failed, now).into_iter();
         let steps = chosen.map(|(owner, (names, order))| match order {
             Some(order) => Step::Place {
                 order,
@@ -278,7 +278,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         let is_distributed = |other: &StoredCertificate| {
             self.input
                 .applied_index
-                .is_none_or(|followed| followed >= other.version)
+                .is_none_or(|applied| applied >= other.version)
         };
         let is_better = |other: &StoredCertificate| rank(other) > rank(stored) && is_distributed(other);
         let is_replaced = certificate
@@ -292,12 +292,12 @@ impl<'s, 'a> Planner<'s, 'a> {
     /// The certificates issued by the current ACME server, which has renewal info only for these.
     fn issued_by_server(&self) -> impl Iterator<Item = (&'a StoredCertificate, &'a Certificate)> + use<'a> {
         let server = self.input.server;
-        let stock = self.input.inventory;
-        let own = stock
+        let inventory = self.input.inventory;
+        let issued = inventory
             .certificates
             .iter()
             .filter(move |stored| server.is_some() && stored.acme.as_deref() == server);
-        let read = own.filter_map(|stored| Some((stored, stored.parsed.as_deref().ok()?)));
+        let read = issued.filter_map(|stored| Some((stored, stored.parsed.as_deref().ok()?)));
         read.filter(|(_, certificate)| !certificate.id.is_empty())
     }
 

@@ -96,10 +96,10 @@ impl Progress {
         let half = rest.split_off(if refused.is_empty() { rest.len() / 2 } else { 0 });
         let others = [rest, half].into_iter().filter(|names| !names.is_empty());
         let others = others.map(|names| (Names::from_iter(names), retry.clone()));
-        let alone = refused
+        let rejected_orders = refused
             .into_iter()
             .map(|name| (Names::from([name]), waiting.clone()));
-        alone.chain(others).collect()
+        rejected_orders.chain(others).collect()
     }
 }
 

@@ -95,27 +95,28 @@ pub fn admit<'a, T>(
     now: i64,
 ) -> Vec<(&'a str, T)> {
     let mut used: BTreeMap<&str, Usage> = BTreeMap::new();
-    let mut left = SUSTAINED_LIMIT.0;
+    let mut remaining = SUSTAINED_LIMIT.0;
     let mut burst = BURST_LIMIT.0;
     for attempt in attempts.iter().filter(|attempt| attempt.is_in_window(now)) {
-        let own = used.entry(&attempt.owner).or_default();
-        own.sent += 1;
-        own.failed += usize::from(has_failed(attempt));
-        left = left.saturating_sub(1);
+        let usage = used.entry(&attempt.owner).or_default();
+        usage.sent += 1;
+        usage.failed += usize::from(has_failed(attempt));
+        remaining = remaining.saturating_sub(1);
         burst = burst.saturating_sub(usize::from(attempt.at > now - BURST_LIMIT.1));
     }
     let mut chosen = Vec::new();
     while chosen.len() < burst {
-        let has_quota =
-            |own: &Usage| own.sent < left * ORDERS_PER_RESERVE && own.failed * RESERVE_PER_FAILURE < left;
+        let has_quota = |usage: &Usage| {
+            usage.sent < remaining * ORDERS_PER_RESERVE && usage.failed * RESERVE_PER_FAILURE < remaining
+        };
         let ranked = waiting.iter().enumerate().filter_map(|(position, order)| {
             let owners: &'a BTreeSet<String> = order.owners;
             let owners = owners
                 .iter()
                 .map(|owner| (used.get(owner.as_str()).copied().unwrap_or_default(), owner));
-            let (own, owner) = owners.filter(|(own, _)| has_quota(own)).min()?;
+            let (usage, owner) = owners.filter(|(usage, _)| has_quota(usage)).min()?;
             Some((
-                (own, order.failures, !order.is_renewal, !order.is_stored),
+                (usage, order.failures, !order.is_renewal, !order.is_stored),
                 position,
                 owner,
             ))
@@ -123,9 +124,9 @@ pub fn admit<'a, T>(
         let Some((_, position, owner)) = ranked.min() else {
             break;
         };
-        let own = used.entry(owner).or_default();
-        (own.sent, own.failed) = (own.sent + 1, own.failed + 1);
-        left -= 1;
+        let usage = used.entry(owner).or_default();
+        (usage.sent, usage.failed) = (usage.sent + 1, usage.failed + 1);
+        remaining -= 1;
         chosen.push((owner.as_str(), waiting.remove(position).value));
     }
     chosen

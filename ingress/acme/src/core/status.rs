@@ -49,22 +49,27 @@ pub struct CertificateRow {
 
 /// Lists the certificates. `now` is in Unix seconds.
 pub fn certificates(state: &ClusterState, now: i64) -> CertificateList {
-    let stock = read_inventory(state, &mut ParseCache::new());
+    let inventory = read_inventory(state, &mut ParseCache::new());
     match gateway(state) {
         Some(gateway) => {
-            let wanted = routing_table(state, None)
+            let desired = routing_table(state, None)
                 .as_ref()
                 .map(desired_certificates)
                 .unwrap_or_default();
-            build_list(&stock, &wanted, &policy(state, gateway), now)
+            build_list(&inventory, &desired, &policy(state, gateway), now)
         }
-        None => build_list(&stock, &[], &Policy::Blocked("the gateway is off".into()), now),
+        None => build_list(
+            &inventory,
+            &[],
+            &Policy::Blocked("the gateway is off".into()),
+            now,
+        ),
     }
 }
 
 fn build_list(
     inventory: &Inventory,
-    wanted: &[DesiredCertificate],
+    certificates: &[DesiredCertificate],
     policy: &Policy,
     now: i64,
 ) -> CertificateList {
@@ -93,7 +98,7 @@ fn build_list(
                 .covering(name)
                 .any(|(_, certificate)| now < certificate.not_after)
     };
-    let sets = wanted.iter().map(|desired| &desired.names);
+    let sets = certificates.iter().map(|desired| &desired.names);
     for names in sets.filter(|names| !names.iter().all(has)) {
         list.certificates.push(CertificateRow {
             names: names.iter().cloned().collect(),
@@ -111,9 +116,9 @@ fn build_list(
 fn is_done(by_name: &NameIndex<'_>, order: &Order) -> bool {
     let first = order.names.first().map_or("", String::as_str);
     by_name.covering(first).any(|(stored, certificate)| {
-        let is_its_own =
+        let is_from_order =
             stored.acme.as_ref() == Some(&order.progress.server) && stored.version > order.version;
-        is_its_own && order.names.is_subset(&certificate.names)
+        is_from_order && order.names.is_subset(&certificate.names)
     })
 }
 

@@ -361,8 +361,8 @@ fn error_mapper(
 fn problem_text(problem: &Problem) -> String {
     let detail = problem.detail.as_ref().or(problem.r#type.as_ref());
     let mut text = detail.cloned().unwrap_or_else(|| "no reason given".to_string());
-    for part in &problem.subproblems {
-        text.push_str(&format!("; {part}"));
+    for subproblem in &problem.subproblems {
+        text.push_str(&format!("; {subproblem}"));
     }
     text
 }

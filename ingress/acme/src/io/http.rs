@@ -58,11 +58,11 @@ impl HttpClient for Http {
             http.retry_at.store(0, Ordering::Relaxed);
             let request = reqwest::Request::try_from(request.map(Body::wrap));
             let request = request.map_err(|error| Error::Other(error.into()))?;
-            let answer =
+            let response =
                 http_client::send(RequestBuilder::from_parts(http.client, request), REQUEST_TIMEOUT).await;
-            let answer = answer.map_err(|error| Error::Other(error.into()))?;
-            let status = answer.status();
-            let headers = answer.headers();
+            let response = response.map_err(|error| Error::Other(error.into()))?;
+            let status = response.status();
+            let headers = response.headers();
             if status.is_client_error() || status.is_server_error() {
                 let requested = retry_at(headers, http.clock.now_s());
                 http.retry_at.store(requested.unwrap_or(0), Ordering::Relaxed);
@@ -71,7 +71,7 @@ impl HttpClient for Http {
                     return Err(Error::Other(UnexpectedStatus(status).into()));
                 }
             }
-            Ok(BytesResponse::from(hyper::Response::from(answer)))
+            Ok(BytesResponse::from(hyper::Response::from(response)))
         })
     }
 }

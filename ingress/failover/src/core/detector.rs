@@ -112,12 +112,12 @@ impl FailureDetector {
         let mut nodes = indexes.clone();
         nodes.insert(self.self_index);
         let observers = observers(&nodes);
-        let own = observers.get(&self.self_index).cloned().unwrap_or_default();
+        let own_observers = observers.get(&self.self_index).cloned().unwrap_or_default();
         for (index, observers) in observers {
             if index == self.self_index {
                 continue;
             }
-            let monitored = own.contains(&index) || observers.contains(&self.self_index);
+            let monitored = own_observers.contains(&index) || observers.contains(&self.self_index);
             let peer = self.peers.entry(index).or_insert_with(|| PeerState::new(now));
             if monitored && !peer.monitored {
                 peer.restart_clock(now);
@@ -252,7 +252,10 @@ impl FailureDetector {
     pub fn report(&mut self, sender: u32, suspected: &[u32], now: Duration) {
         if let Some(peer) = self.peers.get_mut(&sender) {
             let suspected = suspected.iter().copied().collect();
-            self.dirty |= peer.report.as_ref().is_none_or(|(known, _)| *known != suspected);
+            self.dirty |= peer
+                .report
+                .as_ref()
+                .is_none_or(|(previous, _)| *previous != suspected);
             peer.report = Some((suspected, now));
         }
     }

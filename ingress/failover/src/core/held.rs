@@ -36,7 +36,7 @@ impl Display for Reason {
 
 /// The current holder of an address's lease, as far as this node knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct LeaseStatus {
     /// The holder's node index, or `None` if no holder is known.
     pub holder: Option<u32>,
     /// Unix time of the last change in milliseconds.

@@ -47,7 +47,7 @@ impl Hosts {
     }
 
     /// Assumes that a peer's host is up until the first echo reply can arrive. This is needed for peers that this node does not probe: they get no echo packets until they are marked as dead.
-    pub fn expect(&mut self, peer: u32, now: Duration) {
+    pub fn assume_up(&mut self, peer: u32, now: Duration) {
         let replies = self.replies.entry(peer).or_default();
         replies.up_until = replies.up_until.max(now + INITIAL_TTL);
     }
@@ -134,7 +134,7 @@ mod tests {
         let marked = BTreeMap::from(MARKED);
         for (answer_at, later) in [(Some(200), vec![]), (None, vec![(2, false)])] {
             let mut hosts = Hosts::default();
-            hosts.expect(2, ms(0));
+            hosts.assume_up(2, ms(0));
             assert!(hosts.mark(2, ms(0)));
             if let Some(at) = answer_at {
                 hosts.handle_reply(2, ms(at));

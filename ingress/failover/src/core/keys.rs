@@ -21,7 +21,7 @@ impl Keys {
     }
 
     /// The signing key, if any key is known.
-    pub fn own(&self) -> Option<&hmac::Key> {
+    pub fn signing_key(&self) -> Option<&hmac::Key> {
         self.keys.first()
     }
 

@@ -37,7 +37,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::core::detector::FailureDetector;
-use crate::core::held::Held;
+use crate::core::held::LeaseStatus;
 use crate::core::message::{Part, Tenure};
 use crate::core::watched::Lease;
 use address::Address;
@@ -119,32 +119,32 @@ impl Leases {
     pub fn take_outbox(&mut self) -> Vec<(u32, Part)> {
         let addresses = self.addresses.values_mut();
         addresses
-            .flat_map(|address| std::mem::take(&mut address.out))
+            .flat_map(|address| std::mem::take(&mut address.outbox))
             .collect()
     }
 
     /// Takes the changed addresses, each with its holder and the end of this node's lease.
-    pub fn take_changed(&mut self) -> Vec<(u32, Held, Option<Duration>)> {
+    pub fn take_changed(&mut self) -> Vec<(u32, LeaseStatus, Option<Duration>)> {
         let changed = |(index, address): (&u32, &mut Address)| {
-            let held = address.take_changed()?;
-            Some((*index, held, address.own_until()))
+            let status = address.take_changed()?;
+            Some((*index, status, address.own_until()))
         };
         self.addresses.iter_mut().filter_map(changed).collect()
     }
 
     /// Marks all addresses as changed, so that a listener that missed a change gets it again.
-    pub fn repeat(&mut self) {
-        self.addresses.values_mut().for_each(Address::repeat);
+    pub fn mark_changed(&mut self) {
+        self.addresses.values_mut().for_each(Address::mark_changed);
     }
 
     /// The holder of each address.
-    pub fn held(&self) -> BTreeMap<u32, Held> {
-        let held = |(index, address): (&u32, &Address)| (*index, address.held());
+    pub fn statuses(&self) -> BTreeMap<u32, LeaseStatus> {
+        let held = |(index, address): (&u32, &Address)| (*index, address.status());
         self.addresses.iter().map(held).collect()
     }
 
     /// The addresses that this node holds.
-    pub fn own(&self) -> BTreeMap<u32, Tenure> {
+    pub fn own_tenures(&self) -> BTreeMap<u32, Tenure> {
         let own = |(index, address): (&u32, &Address)| Some((*index, address.own_tenure()?));
         self.addresses.iter().filter_map(own).collect()
     }

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::detector::{FailureDetector, INTERVAL};
-use super::held::Held;
+use super::held::LeaseStatus;
 use super::lease::{Context, Environment, Leases};
 use super::message::part::MAX_NODES;
 use super::message::{MAX_PARTS_LEN, Message, Part};
 use super::path_fault::Silence;
-use super::watched::Watched;
+use super::watched::ProbeSpec;
 use super::withdrawn::Withdrawn;
 
 /// How often the full state is sent to all peers, even without changes.
@@ -29,7 +29,7 @@ pub enum Event {
     /// `own_until` is the end of this node's lease, if it is the holder.
     Lease {
         index: u32,
-        held: Held,
+        status: LeaseStatus,
         own_until: Option<Duration>,
     },
     Withdrawn,
@@ -47,7 +47,7 @@ pub struct Node {
     next_broadcast: Duration,
     repeats: u8,
     /// The parts to send, by receiver. A datagram without parts still counts as a probe.
-    out: BTreeMap<u32, Vec<Part>>,
+    outbox: BTreeMap<u32, Vec<Part>>,
     events: Vec<Event>,
 }
 
@@ -63,13 +63,13 @@ impl Node {
             next_round: now,
             next_broadcast: now,
             repeats: 0,
-            out: BTreeMap::new(),
+            outbox: BTreeMap::new(),
             events: Vec::new(),
         }
     }
 
     /// Applies a new configuration.
-    pub fn watch(&mut self, watched: &Watched, now: Duration) {
+    pub fn configure(&mut self, watched: &ProbeSpec, now: Duration) {
         let peers: BTreeSet<u32> = watched.peers.iter().map(|peer| peer.index).collect();
         self.detector.set_peers(&peers, now);
         self.leases.set(&watched.leases, now);
@@ -88,7 +88,7 @@ impl Node {
         let envelope = &message.envelope;
         let is_fresh = self.detector.receive(envelope, now);
         if self.detector.needs_immediate_reply(envelope, now) {
-            self.out.entry(envelope.sender).or_default();
+            self.outbox.entry(envelope.sender).or_default();
         }
         if !is_fresh {
             return;
@@ -126,13 +126,13 @@ impl Node {
         for (index, held, own_until) in self.leases.take_changed() {
             self.events.push(Event::Lease {
                 index,
-                held,
+                status: held,
                 own_until,
             });
         }
         self.update_marks();
         for (to, part) in self.leases.take_outbox() {
-            self.out.entry(to).or_default().push(part);
+            self.outbox.entry(to).or_default().push(part);
         }
         self.send_due(suspects_changed, now);
     }
@@ -159,7 +159,7 @@ impl Node {
     fn send_due(&mut self, suspects_changed: bool, now: Duration) {
         let terms: BTreeMap<u32, u64> = self
             .leases
-            .own()
+            .own_tenures()
             .into_iter()
             .map(|(index, tenure)| (index, tenure.term))
             .collect();
@@ -178,12 +178,12 @@ impl Node {
         if now >= self.next_round || has_changes {
             self.next_round = now + INTERVAL;
             for node in self.detector.monitored() {
-                self.out.entry(node).or_default().push(suspected.clone());
+                self.outbox.entry(node).or_default().push(suspected.clone());
             }
         }
         if self.repeats > 0 || now >= self.next_broadcast {
             self.next_broadcast = now + BROADCAST_INTERVAL;
-            self.leases.repeat();
+            self.leases.mark_changed();
             self.repeats = self.repeats.saturating_sub(1);
             self.broadcast_state(&suspected);
         }
@@ -191,12 +191,12 @@ impl Node {
 
     fn broadcast_state(&mut self, suspected: &Part) {
         let mut broadcast = self.withdrawn.parts();
-        for (index, tenure) in self.leases.own() {
+        for (index, tenure) in self.leases.own_tenures() {
             broadcast.push(Part::Holder { index, tenure });
         }
         let monitored: BTreeSet<u32> = self.detector.monitored().collect();
         for node in self.detector.peers() {
-            let parts = self.out.entry(node).or_default();
+            let parts = self.outbox.entry(node).or_default();
             if !monitored.contains(&node) {
                 parts.push(suspected.clone());
             }
@@ -214,13 +214,13 @@ impl Node {
     /// Packs the queued parts into datagrams.
     pub fn take_outbox(&mut self, now: Duration) -> Vec<Message> {
         let mut messages = Vec::new();
-        for (to, parts) in std::mem::take(&mut self.out) {
-            let mut load: Vec<Part> = Vec::new();
+        for (to, parts) in std::mem::take(&mut self.outbox) {
+            let mut batch: Vec<Part> = Vec::new();
             let mut length = 0;
             for part in parts {
                 let size = part.to_bytes().len();
-                if length + size > MAX_PARTS_LEN && !load.is_empty() {
-                    let parts = std::mem::take(&mut load);
+                if length + size > MAX_PARTS_LEN && !batch.is_empty() {
+                    let parts = std::mem::take(&mut batch);
                     messages.extend(
                         self.detector
                             .envelope(to, now)
@@ -229,9 +229,9 @@ impl Node {
                     length = 0;
                 }
                 length += size;
-                load.push(part);
+                batch.push(part);
             }
-            let parts = load;
+            let parts = batch;
             messages.extend(
                 self.detector
                     .envelope(to, now)
@@ -279,8 +279,8 @@ impl Node {
     }
 
     /// The lease status of each address.
-    pub fn held(&self) -> BTreeMap<u32, Held> {
-        self.leases.held()
+    pub fn lease_statuses(&self) -> BTreeMap<u32, LeaseStatus> {
+        self.leases.statuses()
     }
 
     /// The hashes of the tasks that each node reports as ended.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// How long an observed source address is remembered.
-const RECENT: Duration = Duration::from_secs(5);
+const SOURCE_TTL: Duration = Duration::from_secs(5);
 
 /// The direction in which packets are lost, as seen from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,12 +42,12 @@ struct Source {
 
 impl Sources {
     /// Records the source address of an authenticated packet.
-    pub fn note(&mut self, sender: u32, address: IpAddr, advertised: Option<IpAddr>, now: Duration) {
-        let known = self.0.get_mut(&sender);
-        match (advertised.filter(|advertised| *advertised != address), known) {
+    pub fn record(&mut self, sender: u32, address: IpAddr, advertised: Option<IpAddr>, now: Duration) {
+        let existing = self.0.get_mut(&sender);
+        match (advertised.filter(|advertised| *advertised != address), existing) {
             (None, None) => {}
-            (None, Some(known)) => known.advertised_at = Some(now),
-            (Some(_), Some(known)) => (known.address, known.at) = (address, now),
+            (None, Some(existing)) => existing.advertised_at = Some(now),
+            (Some(_), Some(existing)) => (existing.address, existing.at) = (address, now),
             (Some(_), None) => {
                 let source = Source {
                     address,
@@ -60,8 +60,12 @@ impl Sources {
     }
 
     /// Returns the current faults, by node index.
-    pub fn troubles(&mut self, silences: BTreeMap<u32, Silence>, now: Duration) -> BTreeMap<u32, PathFault> {
-        let is_recent = |at: Duration| now.saturating_sub(at) <= RECENT;
+    pub fn path_faults(
+        &mut self,
+        silences: BTreeMap<u32, Silence>,
+        now: Duration,
+    ) -> BTreeMap<u32, PathFault> {
+        let is_recent = |at: Duration| now.saturating_sub(at) <= SOURCE_TTL;
         self.0.retain(|_, source| is_recent(source.at));
         let silences = silences.into_iter().map(|(node, silence)| {
             let path_fault = PathFault {
@@ -70,13 +74,13 @@ impl Sources {
             };
             (node, path_fault)
         });
-        let mut troubles: BTreeMap<u32, PathFault> = silences.collect();
+        let mut faults: BTreeMap<u32, PathFault> = silences.collect();
         for (node, source) in &self.0 {
-            let path_fault = troubles.entry(*node).or_default();
+            let path_fault = faults.entry(*node).or_default();
             path_fault.source = Some(source.address);
             path_fault.is_duplicate = source.advertised_at.is_some_and(is_recent);
         }
-        troubles
+        faults
     }
 }
 
@@ -89,16 +93,16 @@ mod tests {
         let [advertised, away] = [1, 9].map(|last| IpAddr::from([192, 0, 2, last]));
         let seconds = Duration::from_secs;
         let mut sources = Sources::default();
-        sources.note(2, advertised, Some(advertised), seconds(1));
+        sources.record(2, advertised, Some(advertised), seconds(1));
         // A node that this node does not know.
-        sources.note(3, away, None, seconds(1));
-        assert!(sources.troubles(BTreeMap::new(), seconds(1)).is_empty());
-        sources.note(2, away, Some(advertised), seconds(2));
-        let told = sources.troubles(BTreeMap::from([(4, Silence::Inbound)]), seconds(2));
+        sources.record(3, away, None, seconds(1));
+        assert!(sources.path_faults(BTreeMap::new(), seconds(1)).is_empty());
+        sources.record(2, away, Some(advertised), seconds(2));
+        let told = sources.path_faults(BTreeMap::from([(4, Silence::Inbound)]), seconds(2));
         assert_eq!((told[&2].source, told[&2].is_duplicate), (Some(away), false));
         assert_eq!(told[&4].silence, Some(Silence::Inbound));
-        sources.note(2, advertised, Some(advertised), seconds(3));
-        assert!(sources.troubles(BTreeMap::new(), seconds(3))[&2].is_duplicate);
-        assert!(sources.troubles(BTreeMap::new(), seconds(8)).is_empty());
+        sources.record(2, advertised, Some(advertised), seconds(3));
+        assert!(sources.path_faults(BTreeMap::new(), seconds(3))[&2].is_duplicate);
+        assert!(sources.path_faults(BTreeMap::new(), seconds(8)).is_empty());
     }
 }

@@ -28,7 +28,7 @@ pub struct Lease {
 
 /// The configuration of a node's probes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Watched {
+pub struct ProbeSpec {
     pub keys: Keys,
     pub peers: Vec<Peer>,
     pub leases: Vec<Lease>,

@@ -84,8 +84,8 @@ impl EchoSocket {
             // The address is the echo packet's destination.
             let Some(to) = message.address else { continue };
             let is_refusal = message.cmsgs().is_ok_and(|mut all| {
-                all.any(|one| {
-                    matches!(one, ControlMessageOwned::Ipv4RecvErr(error, _)
+                all.any(|cmsg| {
+                    matches!(cmsg, ControlMessageOwned::Ipv4RecvErr(error, _)
                         if error.ee_errno == libc::ECONNREFUSED as u32)
                 })
             });

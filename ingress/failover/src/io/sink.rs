@@ -1,7 +1,7 @@
 //! Callbacks that run as soon as a node is marked as dead or a floating IP changes its holder. They run
 //! on the probes' own thread. `agent/network/src/floating_ip/io/probe_sink.rs` implements them.
 
-use crate::core::held::Held;
+use crate::core::held::LeaseStatus;
 
 /// Callbacks on the probe thread. They must not block, because that delays all probes and leases.
 pub trait Sink: Send + 'static {
@@ -13,7 +13,7 @@ pub trait Sink: Send + 'static {
 
     /// Reports an address's holder, on every change and renewal. `own_until_ns` is the end of this node's
     /// lease (CLOCK_MONOTONIC), if it is the holder.
-    fn lease(&mut self, index: u32, held: &Held, own_until_ns: Option<u64>);
+    fn lease(&mut self, index: u32, status: &LeaseStatus, own_until_ns: Option<u64>);
 
     /// Whether this node may take the address now: the interface exists and has carrier. With `alone`, the
     /// node must also confirm that it is still connected, because the only other observer is silent.

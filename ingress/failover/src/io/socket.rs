@@ -13,9 +13,9 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::core::held::Held;
+use crate::core::held::LeaseStatus;
 use crate::core::path_fault::PathFault;
-use crate::core::watched::Watched;
+use crate::core::watched::ProbeSpec;
 use crate::io::clock;
 use crate::io::echo::EchoSocket;
 use crate::io::send_buffer;
@@ -54,11 +54,11 @@ pub struct Probe {
     /// The latest round-trip time of every peer that has responded. Updated after each round of probes.
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
     /// The status of each lease, by lease index.
-    pub held: watch::Receiver<Arc<BTreeMap<u32, Held>>>,
+    pub lease_statuses: watch::Receiver<Arc<BTreeMap<u32, LeaseStatus>>>,
     /// The hashes of the tasks that each node reports as ended.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
     /// The faults on the path to each peer, by node index. Updated every second.
-    pub troubles: watch::Receiver<Arc<BTreeMap<u32, PathFault>>>,
+    pub path_faults: watch::Receiver<Arc<BTreeMap<u32, PathFault>>>,
     self_index: u32,
     local_addr: SocketAddr,
     /// Sending `true` hands over all addresses. Dropping the sender stops the thread.
@@ -78,9 +78,9 @@ impl Probe {
         if let Some(stopping) = &self.stopping {
             stopping.send_replace(true);
         }
-        let own = self.self_index;
-        let mut held = self.held.clone();
-        let free = held.wait_for(|held| held.values().all(|held| held.holder != Some(own)));
+        let self_index = self.self_index;
+        let mut held = self.lease_statuses.clone();
+        let free = held.wait_for(|held| held.values().all(|held| held.holder != Some(self_index)));
         if !matches!(tokio::time::timeout(deadline, free).await, Ok(Ok(_))) {
             warn!("not every address was handed over in time");
         }
@@ -105,7 +105,7 @@ impl Drop for Probe {
 /// When the address cannot be bound, or the thread cannot be started.
 pub fn start(
     config: ProbeConfig,
-    watched: watch::Receiver<Arc<Watched>>,
+    watched: watch::Receiver<Arc<ProbeSpec>>,
     sink: Box<dyn Sink>,
 ) -> Result<Probe, ProbeError> {
     let address = config.bind;
@@ -119,15 +119,15 @@ pub fn start(
     let (rtt_sender, rtt) = watch::channel(Arc::default());
     let (held_sender, held) = watch::channel(Arc::default());
     let (withdrawn_sender, withdrawn) = watch::channel(Arc::default());
-    let (troubles_sender, troubles) = watch::channel(Arc::default());
+    let (path_faults_sender, path_faults) = watch::channel(Arc::default());
     let (stopping, stop) = watch::channel(false);
     let outputs = Outputs {
         alive: alive_sender,
         silent: silent_sender,
         rtt: rtt_sender,
-        held: held_sender,
+        lease_statuses: held_sender,
         withdrawn: withdrawn_sender,
-        troubles: troubles_sender,
+        path_faults: path_faults_sender,
     };
     let echo_socket =
         EchoSocket::bind(address.ip()).map_err(|source| ProbeError::Bind { address, source })?;
@@ -144,9 +144,9 @@ pub fn start(
         alive,
         silent,
         rtt,
-        held,
+        lease_statuses: held,
         withdrawn,
-        troubles,
+        path_faults,
         self_index: config.self_index,
         local_addr,
         stopping: Some(stopping),

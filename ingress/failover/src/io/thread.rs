@@ -13,14 +13,14 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::core::detector::{INTERVAL, STARVED_AFTER};
-use crate::core::held::Held;
+use crate::core::held::LeaseStatus;
 use crate::core::hosts::Hosts;
 use crate::core::keys::Keys;
 use crate::core::lease::Environment;
 use crate::core::message::{MAX_LEN, Message};
 use crate::core::node::{Event, Node};
 use crate::core::path_fault::{PathFault, Sources};
-use crate::core::watched::Watched;
+use crate::core::watched::ProbeSpec;
 use crate::io::datagrams::Datagrams;
 use crate::io::echo::EchoSocket;
 use crate::io::sink::Sink;
@@ -38,9 +38,9 @@ pub struct Outputs {
     pub alive: watch::Sender<Arc<BTreeMap<u32, bool>>>,
     pub silent: watch::Sender<Arc<BTreeSet<u32>>>,
     pub rtt: watch::Sender<Arc<BTreeMap<u32, Duration>>>,
-    pub held: watch::Sender<Arc<BTreeMap<u32, Held>>>,
+    pub lease_statuses: watch::Sender<Arc<BTreeMap<u32, LeaseStatus>>>,
     pub withdrawn: watch::Sender<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
-    pub troubles: watch::Sender<Arc<BTreeMap<u32, PathFault>>>,
+    pub path_faults: watch::Sender<Arc<BTreeMap<u32, PathFault>>>,
 }
 
 pub struct Prober {
@@ -105,7 +105,7 @@ impl Prober {
     pub async fn run(
         mut self,
         socket: std::net::UdpSocket,
-        mut watched: watch::Receiver<Arc<Watched>>,
+        mut watched: watch::Receiver<Arc<ProbeSpec>>,
         mut stop: watch::Receiver<bool>,
     ) {
         match priority::raise() {
@@ -148,7 +148,7 @@ impl Prober {
             if is_new || watched.has_changed().unwrap_or(false) {
                 let value = watched.borrow_and_update().clone();
                 self.tick();
-                self.watch(&value);
+                self.configure(&value);
             }
             // Receive first, so that a peer is not suspected while its datagrams wait in the socket.
             pause = self.receive(&socket);
@@ -171,14 +171,14 @@ impl Prober {
         }
     }
 
-    fn watch(&mut self, watched: &Watched) {
+    fn configure(&mut self, watched: &ProbeSpec) {
         self.keys = watched.keys.clone();
         self.addresses = watched
             .peers
             .iter()
             .map(|peer| (peer.index, peer.address))
             .collect();
-        self.node.watch(watched, self.now);
+        self.node.configure(watched, self.now);
         self.has_changes = true;
     }
 
@@ -195,7 +195,7 @@ impl Prober {
                         Some(message) => {
                             let sender = message.envelope.sender;
                             let advertised = self.addresses.get(&sender).map(SocketAddr::ip);
-                            self.sources.note(sender, from.ip(), advertised, self.now);
+                            self.sources.record(sender, from.ip(), advertised, self.now);
                             self.node.receive(&message, self.now, &mut self.environment);
                         }
                         None => debug!(%from, length, "not a probe of this swarm"),
@@ -237,8 +237,8 @@ impl Prober {
         }
         if self.now >= self.next_fault_check {
             self.next_fault_check = self.now + FAULT_CHECK_INTERVAL;
-            let troubles = self.sources.troubles(self.node.silences(self.now), self.now);
-            replace(&self.outputs.troubles, &troubles);
+            let path_faults = self.sources.path_faults(self.node.silences(self.now), self.now);
+            replace(&self.outputs.path_faults, &path_faults);
         }
     }
 
@@ -246,7 +246,7 @@ impl Prober {
         match event {
             Event::Mark { node, alive } => {
                 if !alive && !self.node.probes(*node) {
-                    self.hosts.expect(*node, self.now);
+                    self.hosts.assume_up(*node, self.now);
                 }
                 if !alive && self.hosts.mark(*node, self.now) {
                     self.environment.0.silent(*node);
@@ -257,7 +257,7 @@ impl Prober {
             }
             Event::Lease {
                 index,
-                held,
+                status: held,
                 own_until,
             } => {
                 let until = own_until.map(|until| u64::try_from(until.as_nanos()).unwrap_or(u64::MAX));
@@ -289,7 +289,9 @@ impl Prober {
     /// A failed send is treated as packet loss.
     fn send(&mut self, socket: &Datagrams) {
         let messages = self.node.take_outbox(self.now);
-        let Some(key) = self.keys.own() else { return };
+        let Some(key) = self.keys.signing_key() else {
+            return;
+        };
         for message in messages {
             let receiver = message.envelope.receiver;
             let Some(address) = self.addresses.get(&receiver) else {
@@ -309,13 +311,13 @@ impl Prober {
         replace(&self.outputs.silent, self.hosts.up());
         replace(&self.outputs.alive, self.node.alive());
         replace(&self.outputs.withdrawn, &self.node.withdrawn());
-        let held = self.node.held();
+        let held = self.node.lease_statuses();
         for (index, held) in &held {
-            if self.outputs.held.borrow().get(index) != Some(held) {
+            if self.outputs.lease_statuses.borrow().get(index) != Some(held) {
                 info!(address = index, holder = ?held.holder, reason = %held.reason, "holder of a floating IP");
             }
         }
-        replace(&self.outputs.held, &held);
+        replace(&self.outputs.lease_statuses, &held);
     }
 }
 

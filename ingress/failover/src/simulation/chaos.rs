@@ -12,8 +12,8 @@ fn never_two_holders_whatever_happens_and_one_when_all_is_well_again() {
         let mut sim = start(seed);
         let count = sim.machines.len() as u32;
         for _ in 0..14 {
-            misfortune(&mut sim, count);
-            let wait = sim.chance.below(900);
+            inject_fault(&mut sim, count);
+            let wait = sim.rng.below(900);
             sim.run(ms(wait));
         }
         recover(&mut sim);
@@ -22,34 +22,30 @@ fn never_two_holders_whatever_happens_and_one_when_all_is_well_again() {
 
 fn start(seed: u64) -> Sim {
     let mut sim = Sim::new(seed, 0, &[], &[]);
-    let count = 3 + sim.chance.below(4) as u32;
+    let count = 3 + sim.rng.below(4) as u32;
     let mut nodes: Vec<u32> = (1..=count).collect();
-    sim.chance.shuffle(&mut nodes);
-    let observers = if count >= 5 && sim.chance.percent(50) {
-        5
-    } else {
-        3
-    };
+    sim.rng.shuffle(&mut nodes);
+    let observers = if count >= 5 && sim.rng.percent(50) { 5 } else { 3 };
     let observers = nodes[..observers].to_vec();
-    sim.chance.shuffle(&mut nodes);
-    let owners = 1 + sim.chance.below(count.into()) as usize;
+    sim.rng.shuffle(&mut nodes);
+    let owners = 1 + sim.rng.below(count.into()) as usize;
     let mut sim = Sim::new(seed, count, &nodes[..owners], &observers);
     sim.run(ms(1500));
     sim
 }
 
 /// Injects a random fault, or ends one.
-fn misfortune(sim: &mut Sim, count: u32) {
-    let node = 1 + sim.chance.below(count.into()) as u32;
-    let other = 1 + sim.chance.below(count.into()) as u32;
+fn inject_fault(sim: &mut Sim, count: u32) {
+    let node = 1 + sim.rng.below(count.into()) as u32;
+    let other = 1 + sim.rng.below(count.into()) as u32;
     let state = sim.machines[&node].state;
-    match sim.chance.below(14) {
+    match sim.rng.below(14) {
         0 if state == State::Up => sim.set(node, State::Dead),
         1 | 2 if state == State::Up => sim.set(node, State::Killed),
         3 | 4 if state == State::Up => sim.set(node, State::Stopped),
         0..=5 if state != State::Up => sim.set(node, State::Up),
         0..=6 => {
-            let group: BTreeSet<u32> = (1..=count).filter(|_| sim.chance.percent(50)).collect();
+            let group: BTreeSet<u32> = (1..=count).filter(|_| sim.rng.percent(50)).collect();
             sim.split(&group);
         }
         7 => {
@@ -58,30 +54,30 @@ fn misfortune(sim: &mut Sim, count: u32) {
         }
         8 => sim.heal(),
         9 => {
-            sim.loss_percent = sim.chance.below(50);
-            sim.double_percent = sim.chance.below(20);
+            sim.loss_percent = sim.rng.below(50);
+            sim.duplicate_percent = sim.rng.below(20);
         }
         10 => {
-            let slowest = 1000 + sim.chance.below(250_000);
+            let slowest = 1000 + sim.rng.below(250_000);
             sim.delay = (100, slowest);
         }
         11 => {
-            let mut owners: Vec<u32> = (1..=count).filter(|_| sim.chance.percent(60)).collect();
-            sim.chance.shuffle(&mut owners);
+            let mut owners: Vec<u32> = (1..=count).filter(|_| sim.rng.percent(60)).collect();
+            sim.rng.shuffle(&mut owners);
             let observers = sim.lease.observers.clone();
             sim.commit(&owners, &observers);
             for index in 1..=count {
-                if sim.chance.percent(60) {
+                if sim.rng.percent(60) {
                     sim.inform(index);
                 }
             }
         }
         12 => {
-            let able = sim.chance.percent(50);
-            sim.able(node, able);
+            let able = sim.rng.percent(50);
+            sim.set_can_hold(node, able);
         }
         _ => {
-            let latest = sim.chance.below(60_000);
+            let latest = sim.rng.below(60_000);
             sim.late = (0, latest);
         }
     }
@@ -97,7 +93,7 @@ fn recover(sim: &mut Sim) {
         if sim.machines[&index].state != State::Up {
             sim.set(index, State::Up);
         }
-        sim.able(index, true);
+        sim.set_can_hold(index, true);
     }
     sim.inform_all();
     sim.run(ms(2000));
@@ -114,7 +110,7 @@ fn recover(sim: &mut Sim) {
     sim.until_held_by(&first, ms(12_000));
     sim.run(ms(1500));
     for &index in &all {
-        let held = sim.machine(index).node.held()[&ADDRESS].holder;
+        let held = sim.machine(index).node.lease_statuses()[&ADDRESS].holder;
         let seed = sim.seed;
         let log = sim.log.join("\n");
         assert_eq!(held, first.first().copied(), "seed {seed}: node {index}\n{log}");

@@ -19,24 +19,24 @@ const STEPS: [&[[u8; 32]]; 3] = [&[OLD, NEW], &[NEW, OLD], &[NEW]];
 fn settled(seed: u64) -> Sim {
     let mut sim = Sim::new(seed, 5, &[1, 2, 3], &[1, 2, 3]);
     sim.until_held_by(&[1], ms(1500));
-    let lead = sim.chance.below(700);
+    let lead = sim.rng.below(700);
     sim.run(ms(6000 + lead));
     sim
 }
 
-fn tell(sim: &mut Sim, index: u32, keys: &[[u8; 32]]) {
+fn set_keys(sim: &mut Sim, index: u32, keys: &[[u8; 32]]) {
     sim.machine(index).config.keys = Keys::new(keys.iter().copied());
     sim.inform(index);
 }
 
 /// Runs all rotation steps. The nodes receive each step in random order, up to 300 ms apart.
-fn change(sim: &mut Sim, nodes: &[u32]) {
+fn rotate_keys(sim: &mut Sim, nodes: &[u32]) {
     for keys in STEPS {
         let mut order = nodes.to_vec();
-        sim.chance.shuffle(&mut order);
+        sim.rng.shuffle(&mut order);
         for index in order {
-            tell(sim, index, keys);
-            let wait = sim.chance.below(300);
+            set_keys(sim, index, keys);
+            let wait = sim.rng.below(300);
             sim.run(ms(wait));
         }
     }
@@ -52,7 +52,7 @@ fn a_new_key_marks_no_living_node_and_ends_no_lease() {
         sim.run(ms(2000));
         let begin = sim.now;
         let changes = sim.history.len();
-        change(&mut sim, &[1, 2, 3, 4, 5]);
+        rotate_keys(&mut sim, &[1, 2, 3, 4, 5]);
         sim.run(ms(2000));
         assert!(sim.marked_ever.is_empty(), "seed {seed}: {:?}", sim.marked_ever);
         assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
@@ -67,7 +67,7 @@ fn a_node_that_dies_during_the_change_is_marked_and_comes_back_with_the_old_key(
         sim.set(1, State::Dead);
         sim.until_held_by(&[2], LEASE + ms(100));
         let begin = sim.now;
-        change(&mut sim, &[2, 3, 4, 5]);
+        rotate_keys(&mut sim, &[2, 3, 4, 5]);
         assert_eq!(Vec::from_iter(sim.marked_ever.clone()), [1], "seed {seed}");
         // The node restarts with the old key, so it and its peers reject each other's packets.
         sim.set(1, State::Up);
@@ -79,7 +79,7 @@ fn a_node_that_dies_during_the_change_is_marked_and_comes_back_with_the_old_key(
             "seed {seed}: it is the one that is cut off"
         );
         // The node receives the new key through its session with the managers.
-        tell(&mut sim, 1, &[NEW]);
+        set_keys(&mut sim, 1, &[NEW]);
         sim.run(ms(1000));
         for index in 1..=5 {
             assert!(sim.machines[&index].marks.is_empty(), "seed {seed}: node {index}");
@@ -93,7 +93,7 @@ fn who_knows_only_the_old_key_is_heard_until_the_last_step() {
     let mut sim = settled(1);
     for (step, keys) in STEPS.iter().enumerate() {
         for index in 1..=4 {
-            tell(&mut sim, index, keys);
+            set_keys(&mut sim, index, keys);
         }
         sim.run(ms(100));
         // Node 5 accepts its peers' packets as long as they sign with the old key.

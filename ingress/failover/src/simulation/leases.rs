@@ -10,7 +10,7 @@ use crate::core::held::Reason;
 use crate::core::lease::LEASE;
 
 /// The max duration of a failover.
-const TAKE_OVER: Duration = LEASE.saturating_add(ms100());
+const MAX_FAILOVER_TIME: Duration = LEASE.saturating_add(ms100());
 
 const fn ms100() -> Duration {
     Duration::from_millis(100)
@@ -20,14 +20,14 @@ const fn ms100() -> Duration {
 fn settled(seed: u64, count: u32, owners: &[u32], observers: &[u32]) -> Sim {
     let mut sim = Sim::new(seed, count, owners, observers);
     sim.until_held_by(&owners[..1], ms(1500));
-    let lead = sim.chance.below(700);
+    let lead = sim.rng.below(700);
     sim.run(ms(6000 + lead));
     assert_eq!(sim.holders(), owners[..1]);
     sim
 }
 
-fn reason(sim: &mut Sim, of: u32) -> Reason {
-    sim.machine(of).node.held()[&ADDRESS].reason
+fn reason(sim: &mut Sim, node: u32) -> Reason {
+    sim.machine(node).node.lease_statuses()[&ADDRESS].reason
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn the_best_owner_becomes_the_first_holder_and_everybody_knows() {
     for seed in seeds(6) {
         let mut sim = settled(seed, 5, &[3, 1, 2], &[1, 2, 3]);
         for index in 1..=5 {
-            let held = sim.machine(index).node.held().remove(&ADDRESS).unwrap();
+            let held = sim.machine(index).node.lease_statuses().remove(&ADDRESS).unwrap();
             assert_eq!(
                 (held.holder, held.previous, held.reason),
                 (Some(3), None, Reason::FirstHolder)
@@ -50,11 +50,11 @@ fn the_best_living_owner_takes_over_within_a_lease_and_a_little() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 5, &[3, 1, 2], &[1, 2, 3]);
         sim.set(3, State::Dead);
-        let time = sim.until_held_by(&[1], TAKE_OVER);
+        let time = sim.until_held_by(&[1], MAX_FAILOVER_TIME);
         assert!(time > ms(300), "seed {seed}: {time:?}");
         sim.run(ms(300));
         for index in [1, 2, 4, 5] {
-            let held = sim.machine(index).node.held().remove(&ADDRESS).unwrap();
+            let held = sim.machine(index).node.lease_statuses().remove(&ADDRESS).unwrap();
             let reason = Reason::LeaseEnded(3);
             assert_eq!(
                 (held.holder, held.previous, held.reason),
@@ -75,12 +75,12 @@ fn the_best_living_owner_takes_over_within_a_lease_and_a_little() {
 fn holder_and_another_node_die_at_once() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 5, &[2, 4, 5, 1, 3], &[1, 2, 3, 4, 5]);
-        let other = sim.chance.pick(&[1, 3, 4, 5]).unwrap();
+        let other = sim.rng.pick(&[1, 3, 4, 5]).unwrap();
         sim.set(2, State::Dead);
         sim.set(other, State::Dead);
         let next = if other == 4 { 5 } else { 4 };
         // The peers detect the failure at different times. Two may claim at once, and the lower-ranked one may win first.
-        sim.until_held(TAKE_OVER + ms(50));
+        sim.until_held(MAX_FAILOVER_TIME + ms(50));
         sim.until_held_by(&[next], ms(200));
     }
 }
@@ -95,7 +95,7 @@ fn a_killed_or_stopped_agent_falls_silent_before_the_next_holder_begins() {
             State::Stopped
         };
         sim.set(1, state);
-        sim.until_held_by(&[2], TAKE_OVER);
+        sim.until_held_by(&[2], MAX_FAILOVER_TIME);
         sim.run(ms(2000));
         sim.set(1, State::Up);
         sim.until_held_by(&[1], ms(8000));
@@ -128,10 +128,10 @@ fn a_move_hands_over_without_a_moment_in_which_nobody_holds() {
         sim.commit(&[2, 1, 3], &[1, 2, 3]);
         // Nodes receive the change in random order, some much later.
         let mut order = [1, 2, 3, 4, 5];
-        sim.chance.shuffle(&mut order);
+        sim.rng.shuffle(&mut order);
         for index in order {
             sim.inform(index);
-            let wait = sim.chance.below(600);
+            let wait = sim.rng.below(600);
             sim.run(ms(wait));
         }
         sim.until_held_by(&[2], ms(6000));
@@ -146,14 +146,14 @@ fn a_move_hands_over_without_a_moment_in_which_nobody_holds() {
 fn an_owner_that_cannot_hold_is_passed_over_without_a_gap() {
     for seed in seeds(6) {
         let mut sim = settled(seed, 3, &[1, 2, 3], &[1, 2, 3]);
-        sim.able(2, false);
+        sim.set_can_hold(2, false);
         let begin = sim.now;
         sim.commit(&[2, 1, 3], &[1, 2, 3]);
         sim.inform_all();
         sim.run(ms(12_000));
         assert_eq!(sim.holders(), [1], "seed {seed}");
         assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
-        sim.able(1, false);
+        sim.set_can_hold(1, false);
         sim.until_held_by(&[3], ms(500));
         assert_eq!(sim.longest_gap(begin), Duration::ZERO, "seed {seed}");
     }
@@ -201,10 +201,10 @@ fn new_observers_take_over_from_the_old_ones_without_a_gap() {
         let begin = sim.now;
         sim.commit(&[1, 2, 3], &[2, 4, 5]);
         let mut order = [1, 2, 3, 4, 5, 6];
-        sim.chance.shuffle(&mut order);
+        sim.rng.shuffle(&mut order);
         for index in order {
             sim.inform(index);
-            let wait = sim.chance.below(150);
+            let wait = sim.rng.below(150);
             sim.run(ms(wait));
         }
         sim.run(ms(1000));
@@ -213,7 +213,7 @@ fn new_observers_take_over_from_the_old_ones_without_a_gap() {
         // The old observers no longer count.
         sim.set(3, State::Dead);
         sim.set(1, State::Dead);
-        sim.until_held_by(&[2], TAKE_OVER);
+        sim.until_held_by(&[2], MAX_FAILOVER_TIME);
     }
 }
 
@@ -224,7 +224,7 @@ fn observers_that_restart_one_after_another_end_no_hold() {
         let begin = sim.now;
         for index in [1, 2, 3] {
             sim.set(index, State::Killed);
-            let down = sim.chance.below(300);
+            let down = sim.rng.below(300);
             sim.run(ms(down));
             sim.set(index, State::Up);
             sim.run(ms(600));
@@ -250,7 +250,7 @@ fn of_two_the_survivor_holds_alone_if_it_is_connected() {
         sim.connected(2, seed % 2 == 0);
         sim.set(1, State::Dead);
         if seed % 2 == 0 {
-            sim.until_held_by(&[2], TAKE_OVER);
+            sim.until_held_by(&[2], MAX_FAILOVER_TIME);
         } else {
             sim.run(ms(5000));
             assert_eq!(sim.holders(), [0; 0], "seed {seed}");
@@ -262,19 +262,19 @@ fn of_two_the_survivor_holds_alone_if_it_is_connected() {
 fn of_two_that_were_cut_apart_one_holds_within_a_lease_after_the_heal() {
     for seed in seeds(12) {
         let mut sim = settled(seed, 2, &[2, 1], &[1, 2]);
-        sim.may_be_two = true;
+        sim.allow_two_holders = true;
         sim.split(&BTreeSet::from([1]));
-        let cut = sim.chance.below(4000);
+        let cut = sim.rng.below(4000);
         sim.run(ms(1000 + cut));
         assert_eq!(sim.holders(), [1, 2], "seed {seed}: both are connected");
         sim.heal();
         sim.run(LEASE);
-        sim.may_be_two = false;
+        sim.allow_two_holders = false;
         assert_eq!(sim.holders(), [2], "seed {seed}");
         sim.run(ms(3000));
         assert_eq!(sim.holders(), [2], "seed {seed}");
         for index in [1, 2] {
-            assert_eq!(sim.machine(index).node.held()[&ADDRESS].holder, Some(2));
+            assert_eq!(sim.machine(index).node.lease_statuses()[&ADDRESS].holder, Some(2));
         }
     }
 }

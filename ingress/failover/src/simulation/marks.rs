@@ -9,12 +9,12 @@ use super::sim::{Sim, State, ms};
 use crate::core::path_fault::Silence;
 
 /// The max time to mark a dead node: the timeout of 450 ms, plus up to two rounds of probes and the peers' reports.
-const BOUND: Duration = Duration::from_millis(700);
+const MAX_DETECTION_TIME: Duration = Duration::from_millis(700);
 
 const NOBODY: [u32; 0] = [];
 
 /// A swarm without faults in which all links have the same delay.
-fn calm(count: u32, delay_ms: u64, lead_ms: u64) -> Sim {
+fn healthy_swarm(count: u32, delay_ms: u64, lead_ms: u64) -> Sim {
     let mut sim = Sim::new(u64::from(count) * 1000 + delay_ms, count, &[], &[]);
     sim.delay = (delay_ms * 1000 + 100, delay_ms * 1000 + 2000);
     sim.run(ms(lead_ms));
@@ -31,7 +31,7 @@ fn cut_both_ways(sim: &mut Sim, one: u32, other: u32) {
 
 #[test]
 fn a_link_that_one_observer_misses_marks_nobody() {
-    let mut sim = calm(3, 1, 1000);
+    let mut sim = healthy_swarm(3, 1, 1000);
     cut_both_ways(&mut sim, 1, 2);
     sim.run(ms(3000));
     for index in 1..=3 {
@@ -41,9 +41,9 @@ fn a_link_that_one_observer_misses_marks_nobody() {
 
 #[test]
 fn a_node_that_only_sends_is_gone() {
-    let mut sim = calm(3, 1, 1000);
+    let mut sim = healthy_swarm(3, 1, 1000);
     sim.cut.extend([(1, 3), (2, 3)]);
-    sim.run(BOUND);
+    sim.run(MAX_DETECTION_TIME);
     assert_eq!((marks(&sim, 1), marks(&sim, 2)), (vec![3], vec![3]));
     assert_eq!(marks(&sim, 3), NOBODY, "the one that is cut off marks nobody");
 }
@@ -52,7 +52,7 @@ fn a_node_that_only_sends_is_gone() {
 fn both_ends_know_in_which_direction_packets_do_not_pass() {
     // Most nodes of the larger swarm do not probe each other.
     for count in [3, 18] {
-        let mut sim = calm(count, 1, 7000);
+        let mut sim = healthy_swarm(count, 1, 7000);
         assert!((1..=count).all(|index| sim.silences(index).is_empty()));
         let last = count;
         sim.cut.insert((1, last));
@@ -68,19 +68,19 @@ fn both_ends_know_in_which_direction_packets_do_not_pass() {
 
 #[test]
 fn the_last_of_two_counts_by_itself() {
-    let mut sim = calm(3, 1, 1000);
+    let mut sim = healthy_swarm(3, 1, 1000);
     sim.set(3, State::Dead);
-    sim.run(BOUND);
+    sim.run(MAX_DETECTION_TIME);
     sim.set(2, State::Dead);
-    sim.run(BOUND);
+    sim.run(MAX_DETECTION_TIME);
     assert_eq!(marks(&sim, 1), [2, 3]);
 }
 
 #[test]
 fn a_node_that_is_removed_loses_its_mark() {
-    let mut sim = calm(3, 1, 1000);
+    let mut sim = healthy_swarm(3, 1, 1000);
     sim.set(3, State::Dead);
-    sim.run(BOUND);
+    sim.run(MAX_DETECTION_TIME);
     assert_eq!(marks(&sim, 1), [3]);
     sim.machine(1).config.peers.retain(|peer| peer.index != 3);
     sim.inform(1);
@@ -90,9 +90,9 @@ fn a_node_that_is_removed_loses_its_mark() {
 
 #[test]
 fn in_a_large_swarm_everybody_marks_the_dead_and_takes_the_marks_back() {
-    let mut sim = calm(40, 1, 2500);
+    let mut sim = healthy_swarm(40, 1, 2500);
     sim.set(17, State::Dead);
-    sim.run(BOUND);
+    sim.run(MAX_DETECTION_TIME);
     let others = || (1..=40).filter(|index| *index != 17);
     for index in others() {
         assert_eq!(marks(&sim, index), [17], "node {index}");
@@ -106,12 +106,12 @@ fn in_a_large_swarm_everybody_marks_the_dead_and_takes_the_marks_back() {
 
 #[test]
 fn in_a_large_swarm_a_lot_may_die_at_once() {
-    let mut sim = calm(40, 1, 2500);
+    let mut sim = healthy_swarm(40, 1, 2500);
     let dead: Vec<u32> = (1..=40).filter(|index| index % 3 == 0).collect();
     for &index in &dead {
         sim.set(index, State::Dead);
     }
-    sim.run(BOUND);
+    sim.run(MAX_DETECTION_TIME);
     for index in (1..=40).filter(|index| index % 3 != 0) {
         assert_eq!(marks(&sim, index), dead, "node {index}");
     }
@@ -119,26 +119,26 @@ fn in_a_large_swarm_a_lot_may_die_at_once() {
 
 #[test]
 fn ended_tasks_are_told_to_all_and_told_again_to_who_missed_it() {
-    let mut sim = calm(20, 1, 2500);
+    let mut sim = healthy_swarm(20, 1, 2500);
     // Use a fixed delay, because reordered datagrams are dropped and only resent later.
     sim.delay = (1000, 1000);
     sim.split(&BTreeSet::from([9]));
     sim.machine(1).config.withdrawn = (0..300).collect();
     sim.inform(1);
     sim.run(ms(50));
-    let told = |sim: &Sim, index: u32| sim.machines[&index].node.withdrawn().remove(&1);
+    let received = |sim: &Sim, index: u32| sim.machines[&index].node.withdrawn().remove(&1);
     for index in (2..=20).filter(|index| *index != 9) {
-        assert_eq!(told(&sim, index).unwrap().len(), 300, "node {index}");
+        assert_eq!(received(&sim, index).unwrap().len(), 300, "node {index}");
     }
-    assert_eq!(told(&sim, 9), None);
+    assert_eq!(received(&sim, 9), None);
     sim.heal();
     sim.run(ms(2500));
-    assert_eq!(told(&sim, 9).unwrap().len(), 300);
+    assert_eq!(received(&sim, 9).unwrap().len(), 300);
     sim.machine(1).config.withdrawn.clear();
     sim.inform(1);
     sim.run(ms(50));
     for index in 2..=20 {
-        assert_eq!(told(&sim, index), None, "node {index}");
+        assert_eq!(received(&sim, index), None, "node {index}");
     }
 }
 
@@ -147,7 +147,7 @@ proptest! {
 
     #[test]
     fn nobody_is_marked_while_all_are_well(count in 2u32..7, delay in 0u64..100, late in 0u64..80) {
-        let mut sim = calm(count, delay, 0);
+        let mut sim = healthy_swarm(count, delay, 0);
         // Occasional scheduling delays must not get a node marked.
         sim.late = (0, late * 1000);
         for _ in 0..20 {
@@ -163,9 +163,9 @@ proptest! {
         count in 2u32..7, delay in 0u64..50, dead in 1u32..7, lead in 1000u64..1400, restart: bool,
     ) {
         prop_assume!(dead <= count);
-        let mut sim = calm(count, delay, lead);
+        let mut sim = healthy_swarm(count, delay, lead);
         sim.set(dead, if restart { State::Dead } else { State::Stopped });
-        sim.run(BOUND);
+        sim.run(MAX_DETECTION_TIME);
         for index in (1..=count).filter(|index| *index != dead) {
             prop_assert_eq!(marks(&sim, index), vec![dead]);
         }
@@ -180,7 +180,7 @@ proptest! {
     fn a_stop_of_300_ms_is_not_noticed_and_blames_nobody(
         count in 2u32..7, delay in 0u64..20, lead in 1000u64..1400, stops in 1usize..4,
     ) {
-        let mut sim = calm(count, delay, lead);
+        let mut sim = healthy_swarm(count, delay, lead);
         for _ in 0..stops {
             sim.set(1, State::Stopped);
             sim.run(ms(300));
@@ -192,7 +192,7 @@ proptest! {
 
     #[test]
     fn a_quick_restart_is_not_even_noticed(count in 2u32..6, delay in 0u64..100, lead in 1000u64..1400) {
-        let mut sim = calm(count, delay, lead);
+        let mut sim = healthy_swarm(count, delay, lead);
         sim.set(1, State::Dead);
         sim.set(1, State::Up);
         for _ in 0..30 {
@@ -205,7 +205,7 @@ proptest! {
 
     #[test]
     fn whoever_is_cut_off_marks_nobody(count in 3u32..7, delay in 0u64..50, lead in 1000u64..1400) {
-        let mut sim = calm(count, delay, lead);
+        let mut sim = healthy_swarm(count, delay, lead);
         sim.split(&BTreeSet::from([1]));
         for _ in 0..30 {
             sim.run(ms(100));
@@ -220,7 +220,7 @@ proptest! {
     fn a_node_that_was_stopped_blames_nobody(
         count in 2u32..7, delay in 0u64..50, lead in 1000u64..1400, pause in 100u64..5000,
     ) {
-        let mut sim = calm(count, delay, lead);
+        let mut sim = healthy_swarm(count, delay, lead);
         sim.set(1, State::Stopped);
         sim.run(ms(pause));
         sim.set(1, State::Up);

@@ -9,7 +9,7 @@ use crate::core::lease::Environment;
 use crate::core::message::Message;
 use crate::core::node::{Event, Node};
 use crate::core::path_fault::Silence;
-use crate::core::watched::{Lease, Peer, Watched};
+use crate::core::watched::{Lease, Peer, ProbeSpec};
 
 /// The index of the floating IP that all tests use.
 pub const ADDRESS: u32 = 7;
@@ -19,9 +19,9 @@ pub fn ms(milliseconds: u64) -> Duration {
 }
 
 /// SplitMix64.
-pub struct Chance(pub u64);
+pub struct Rng(pub u64);
 
-impl Chance {
+impl Rng {
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -65,13 +65,13 @@ pub enum State {
     Dead,
 }
 
-struct Outside {
+struct SimEnvironment {
     able: bool,
     connected: bool,
     unix_ms: u64,
 }
 
-impl Environment for Outside {
+impl Environment for SimEnvironment {
     fn may_hold(&mut self, _: u32, alone: bool) -> bool {
         self.able && (self.connected || !alone)
     }
@@ -84,9 +84,9 @@ impl Environment for Outside {
 pub struct Machine {
     pub node: Node,
     pub state: State,
-    environment: Outside,
+    environment: SimEnvironment,
     /// The offset of the local clock from global time. `drift_ppm` is its rate error.
-    ahead: Duration,
+    clock_offset: Duration,
     drift_ppm: i64,
     /// The received datagrams, in order of arrival.
     inbox: Vec<Vec<u8>>,
@@ -96,20 +96,20 @@ pub struct Machine {
     handed_to: BTreeSet<u32>,
     pub marks: BTreeSet<u32>,
     /// The latest configuration sent to the node.
-    pub config: Watched,
+    pub config: ProbeSpec,
     /// Whether the node has applied `config`. A stopped node does so only after it resumes.
-    is_heard: bool,
+    is_config_applied: bool,
 }
 
 impl Machine {
     fn local(&self, global: Duration) -> Duration {
         let drift = i128::from(self.drift_ppm) * global.as_nanos() as i128 / 1_000_000;
-        let nanos = global.as_nanos() as i128 + drift + self.ahead.as_nanos() as i128;
+        let nanos = global.as_nanos() as i128 + drift + self.clock_offset.as_nanos() as i128;
         Duration::from_nanos(nanos as u64)
     }
 
     fn global(&self, local: Duration) -> Duration {
-        let nanos = local.as_nanos() as i128 - self.ahead.as_nanos() as i128;
+        let nanos = local.as_nanos() as i128 - self.clock_offset.as_nanos() as i128;
         let drift = i128::from(self.drift_ppm) * nanos / (1_000_000 + i128::from(self.drift_ppm));
         Duration::from_nanos((nanos - drift + 1000).max(0) as u64)
     }
@@ -117,21 +117,21 @@ impl Machine {
 
 pub struct Sim {
     pub seed: u64,
-    pub chance: Chance,
+    pub rng: Rng,
     pub now: Duration,
     pub machines: BTreeMap<u32, Machine>,
-    on_the_way: BTreeMap<(Duration, u64), (u32, Vec<u8>)>,
+    in_flight: BTreeMap<(Duration, u64), (u32, Vec<u8>)>,
     sent: u64,
     pub cut: BTreeSet<(u32, u32)>,
     pub loss_percent: u64,
-    pub double_percent: u64,
+    pub duplicate_percent: u64,
     /// In microseconds.
     pub delay: (u64, u64),
     /// How late a machine wakes up, in microseconds.
     pub late: (u64, u64),
     pub lease: Lease,
     /// Whether two holders are allowed, as in a partition with only two observers.
-    pub may_be_two: bool,
+    pub allow_two_holders: bool,
     /// Each change of the holders, with its time.
     pub history: Vec<(Duration, Vec<u32>)>,
     /// The nodes that were ever marked as dead.
@@ -144,14 +144,14 @@ impl Sim {
     pub fn new(seed: u64, count: u32, owners: &[u32], observers: &[u32]) -> Self {
         let mut sim = Self {
             seed,
-            chance: Chance(seed),
+            rng: Rng(seed),
             now: ms(1000),
             machines: BTreeMap::new(),
-            on_the_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             sent: 0,
             cut: BTreeSet::new(),
             loss_percent: 0,
-            double_percent: 0,
+            duplicate_percent: 0,
             delay: (100, 1500),
             late: (0, 1500),
             lease: Lease {
@@ -160,12 +160,12 @@ impl Sim {
                 owners: owners.to_vec(),
                 observers: observers.to_vec(),
             },
-            may_be_two: false,
+            allow_two_holders: false,
             history: Vec::new(),
             marked_ever: BTreeSet::new(),
             log: Vec::new(),
         };
-        let config = Watched {
+        let config = ProbeSpec {
             keys: Keys::new([[0; 32]]),
             peers: (1..=count)
                 .map(|index| Peer {
@@ -182,20 +182,20 @@ impl Sim {
         sim
     }
 
-    fn boot(&mut self, index: u32, config: Watched) {
-        let drift_ppm = self.chance.below(400) as i64 - 200;
-        let ahead = ms(self.chance.below(1_000_000));
-        let boot = self.chance.next() | 1;
+    fn boot(&mut self, index: u32, config: ProbeSpec) {
+        let drift_ppm = self.rng.below(400) as i64 - 200;
+        let ahead = ms(self.rng.below(1_000_000));
+        let boot = self.rng.next() | 1;
         let before = self.machines.remove(&index);
         let mut machine = Machine {
             node: Node::new(index, boot, Duration::ZERO),
             state: State::Up,
-            environment: Outside {
+            environment: SimEnvironment {
                 able: before.as_ref().is_none_or(|before| before.environment.able),
                 connected: before.as_ref().is_none_or(|before| before.environment.connected),
                 unix_ms: 0,
             },
-            ahead: before.as_ref().map_or(ahead, |before| before.ahead),
+            clock_offset: before.as_ref().map_or(ahead, |before| before.clock_offset),
             drift_ppm: before.as_ref().map_or(drift_ppm, |before| before.drift_ppm),
             inbox: Vec::new(),
             wake: self.now,
@@ -203,11 +203,11 @@ impl Sim {
             handed_to: BTreeSet::new(),
             marks: BTreeSet::new(),
             config,
-            is_heard: true,
+            is_config_applied: true,
         };
         let now = machine.local(self.now);
         machine.node = Node::new(index, boot, now);
-        machine.node.watch(&machine.config, now);
+        machine.node.configure(&machine.config, now);
         self.machines.insert(index, machine);
     }
 
@@ -244,7 +244,7 @@ impl Sim {
         self.check();
     }
 
-    pub fn able(&mut self, index: u32, able: bool) {
+    pub fn set_can_hold(&mut self, index: u32, able: bool) {
         self.note(format!("{index} can hold: {able}"));
         self.machine(index).environment.able = able;
     }
@@ -275,7 +275,7 @@ impl Sim {
         let lease = self.lease.clone();
         let machine = self.machine(index);
         machine.config.leases = vec![lease];
-        machine.is_heard = false;
+        machine.is_config_applied = false;
         machine.wake = now;
     }
 
@@ -305,7 +305,7 @@ impl Sim {
     pub fn run(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
-            let arrival = self.on_the_way.first_key_value().map(|((at, _), _)| *at);
+            let arrival = self.in_flight.first_key_value().map(|((at, _), _)| *at);
             let up = self
                 .machines
                 .values()
@@ -330,7 +330,7 @@ impl Sim {
     }
 
     fn deliver(&mut self) {
-        while let Some(entry) = self.on_the_way.first_entry() {
+        while let Some(entry) = self.in_flight.first_entry() {
             if entry.key().0 > self.now {
                 return;
             }
@@ -358,8 +358,8 @@ impl Sim {
             }
             let local = machine.local(now);
             machine.environment.unix_ms = now.as_millis() as u64;
-            if !std::mem::replace(&mut machine.is_heard, true) {
-                machine.node.watch(&machine.config, local);
+            if !std::mem::replace(&mut machine.is_config_applied, true) {
+                machine.node.configure(&machine.config, local);
             }
             let keys = &machine.config.keys;
             for bytes in std::mem::take(&mut machine.inbox) {
@@ -390,24 +390,24 @@ impl Sim {
             let seal = |message: Message| {
                 let from = message.envelope.sender;
                 let to = message.envelope.receiver;
-                Some((from, to, message.seal(keys.own()?)))
+                Some((from, to, message.seal(keys.signing_key()?)))
             };
             sent.extend(machine.node.take_outbox(local).into_iter().filter_map(seal));
             let due = machine.global(machine.node.next_due());
-            machine.wake = due.max(now) + self.chance.micros(self.late);
+            machine.wake = due.max(now) + self.rng.micros(self.late);
         }
         sent.into_iter().for_each(|datagram| self.send(datagram));
     }
 
     fn send(&mut self, (from, to, bytes): (u32, u32, Vec<u8>)) {
-        if self.cut.contains(&(from, to)) || self.chance.percent(self.loss_percent) {
+        if self.cut.contains(&(from, to)) || self.rng.percent(self.loss_percent) {
             return;
         }
-        let copies = 1 + usize::from(self.chance.percent(self.double_percent));
+        let copies = 1 + usize::from(self.rng.percent(self.duplicate_percent));
         for _ in 0..copies {
             self.sent += 1;
-            let at = self.now + self.chance.micros(self.delay);
-            self.on_the_way.insert((at, self.sent), (to, bytes.clone()));
+            let at = self.now + self.rng.micros(self.delay);
+            self.in_flight.insert((at, self.sent), (to, bytes.clone()));
         }
     }
 
@@ -427,7 +427,7 @@ impl Sim {
         let hands_over = |one: u32, other: u32| self.machines[&one].handed_to.contains(&other);
         let fine = match holders[..] {
             [] | [_] => true,
-            [one, other] => self.may_be_two || hands_over(one, other) || hands_over(other, one),
+            [one, other] => self.allow_two_holders || hands_over(one, other) || hands_over(other, one),
             _ => false,
         };
         assert!(

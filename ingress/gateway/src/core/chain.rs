@@ -26,7 +26,7 @@ pub struct ChainRun {
     passed: usize,
     is_started: bool,
     changes: RequestChanges,
-    notes: RequestState,
+    state: RequestState,
     subresponse: Option<Option<Subresponse>>,
 }
 
@@ -95,21 +95,21 @@ impl ChainRun {
     pub fn next(&mut self, request: &Request<'_>, now: Uptime) -> Step {
         if !self.is_started {
             self.is_started = true;
-            self.notes.is_tls = request.is_tls;
+            self.state.is_tls = request.is_tls;
             if !self.clean_path(request) {
                 return Step::Reply(Reply::new(StatusCode::BAD_REQUEST));
             }
         }
         while let Some(middleware) = self.chain.middlewares.get(self.passed) {
-            let mut pass = RequestContext {
+            let mut context = RequestContext {
                 request,
                 now,
                 trusted: &self.chain.trusted,
                 changes: &mut self.changes,
-                state: &mut self.notes,
+                state: &mut self.state,
                 subresponse: self.subresponse.take(),
             };
-            match middleware.request(&mut pass) {
+            match middleware.request(&mut context) {
                 Flow::Next => self.passed += 1,
                 Flow::Subrequest(subrequest) => return Step::Subrequest(subrequest),
                 Flow::Reply(reply) => return Step::Reply(self.finish(reply)),
@@ -126,28 +126,28 @@ impl ChainRun {
     /// Returns the changes to apply to a response with this status and these headers. The response is the
     /// task's, or the gateway's own 502, 503 or 504.
     pub fn response(&self, status: StatusCode, headers: &HeaderMap) -> ResponseChanges {
-        let mut passed = ResponseContext {
+        let mut context = ResponseContext {
             status,
             headers,
-            state: &self.notes,
+            state: &self.state,
             changes: ResponseChanges::default(),
         };
         // The last middleware that saw the request sees the response first.
         for middleware in self.chain.middlewares[..self.passed].iter().rev() {
-            middleware.response(&mut passed);
+            middleware.response(&mut context);
         }
-        passed.changes
+        context.changes
     }
 
     /// Normalizes the path, so that tasks get the same path that the rules matched (see [`path`]). Returns
     /// false for a path that no rule accepts.
     fn clean_path(&mut self, request: &Request<'_>) -> bool {
-        let written = request.path_and_query;
-        let Some(clean) = path::clean(written.path()) else {
+        let original = request.path_and_query;
+        let Some(clean) = path::clean(original.path()) else {
             return false;
         };
-        if clean != written.path() {
-            self.changes.path_and_query = path::with_query(&clean, written.query());
+        if clean != original.path() {
+            self.changes.path_and_query = path::with_query(&clean, original.query());
         }
         true
     }

@@ -28,7 +28,7 @@ const COMPRESSIBLE_SUFFIXES: [&str; 11] = [
 
 /// Whether the client accepts gzip, according to its request headers.
 pub fn accepts_gzip(request: &HeaderMap) -> bool {
-    items(request, ACCEPT_ENCODING).any(|item| {
+    list_values(request, ACCEPT_ENCODING).any(|item| {
         let (coding, weight) = item.split_once(';').unwrap_or((item, ""));
         let weight = weight
             .split_once('=')
@@ -53,14 +53,14 @@ pub fn should_compress(status: StatusCode, response: &HeaderMap) -> bool {
         && is_compressible
         && !is_excluded
         && !response.contains_key(CONTENT_ENCODING)
-        && !items(response, CACHE_CONTROL).any(|item| item.eq_ignore_ascii_case("no-transform"))
+        && !list_values(response, CACHE_CONTROL).any(|item| item.eq_ignore_ascii_case("no-transform"))
 }
 
 /// Returns the header changes for a response that passes [`should_compress`]. `Vary` is always set, because
 /// caches must know that other clients may get other bytes.
 pub fn edits(response: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
     let mut edits = Vec::new();
-    if !items(response, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {
+    if !list_values(response, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {
         edits.push(HeaderEdit::Add(VARY, HeaderValue::from_static("Accept-Encoding")));
     }
     if is_compressed {
@@ -78,7 +78,7 @@ pub fn edits(response: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
 }
 
 /// The items of a header whose value is a list.
-fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+fn list_values(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     let lines = headers
         .get_all(name)
         .into_iter()

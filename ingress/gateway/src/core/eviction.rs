@@ -25,9 +25,9 @@ pub fn evict(consumers: &[Consumer], limit: u64) -> Vec<usize> {
     }
     let mut total: u64 = used.values().sum();
     let share = limit / 2 / used.len().max(1) as u64;
-    let mut order: Vec<usize> = (0..consumers.len()).collect();
-    order.sort_by_key(|at| std::cmp::Reverse(consumers[*at].idle_time));
-    order.retain(|at| {
+    let mut victims: Vec<usize> = (0..consumers.len()).collect();
+    victims.sort_by_key(|at| std::cmp::Reverse(consumers[*at].idle_time));
+    victims.retain(|at| {
         let consumer = &consumers[*at];
         let client_bytes = used.entry(consumer.client).or_default();
         let must_evict = total > limit && *client_bytes > share;
@@ -37,7 +37,7 @@ pub fn evict(consumers: &[Consumer], limit: u64) -> Vec<usize> {
         }
         must_evict
     });
-    order
+    victims
 }
 
 #[cfg(test)]

@@ -62,11 +62,11 @@ pub fn edit_headers<T>(request: &mut RequestHeader, change: impl FnOnce(&mut Hea
 /// Tells a task where the request came from. Existing forwarding headers are kept or extended, because
 /// [`remove_untrusted_headers`] has left only those of trusted proxies.
 pub fn set_forwarding_headers(headers: &mut HeaderMap, origin: &Origin<'_>) {
-    let before = headers.get_all(FORWARDED_FOR).iter();
-    let before: Vec<_> = before.map(HeaderValue::as_bytes).collect();
-    let chain = match before.is_empty() {
+    let previous_hops = headers.get_all(FORWARDED_FOR).iter();
+    let previous_hops: Vec<_> = previous_hops.map(HeaderValue::as_bytes).collect();
+    let chain = match previous_hops.is_empty() {
         true => origin.peer.clone(),
-        false => joined(&before, origin.peer),
+        false => joined(&previous_hops, origin.peer),
     };
     headers.insert(FORWARDED_FOR, chain);
     headers.insert(FORWARDED_SERVER, origin.server.clone());

@@ -134,7 +134,7 @@ pub fn markdown() -> String {
 
 /// Splits a key, known or not, into its section, the name that the user chose, and the rest. `traefik.http.`
 /// and `skep.http.` mean the same.
-pub fn parts(key: &str) -> (Section, &str, &str) {
+pub fn split_key(key: &str) -> (Section, &str, &str) {
     split(without_prefix(key))
 }
 

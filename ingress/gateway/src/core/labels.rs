@@ -52,21 +52,21 @@ pub enum Exposure {
 }
 
 pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
-    let sorted = group_labels(labels);
-    let mut problems = sorted.problems;
+    let grouped = group_labels(labels);
+    let mut problems = grouped.problems;
     let name = normalize(service);
-    let old = traefik_v1::translate(&name, labels, !sorted.routers.is_empty());
+    let v1_problem = traefik_v1::translate(&name, labels, !grouped.routers.is_empty());
     // A typo such as `traefik.enabled=false` must not expose a service.
     let is_misspelt = |key: &String| {
         let key = key.to_lowercase();
         key.starts_with("traefik.enabl") && key != "traefik.enable"
     };
-    let is_disabled = match sorted.general.get("enable") {
+    let is_disabled = match grouped.general.get("enable") {
         Some(value) => options::flag(value) != Ok(true),
         None => labels.keys().any(is_misspelt),
     };
-    let exposure = match sorted.general.get("enable").map(|value| options::flag(value)) {
-        _ if sorted.has_skep_labels => Exposure::Yes,
+    let exposure = match grouped.general.get("enable").map(|value| options::flag(value)) {
+        _ if grouped.has_skep_labels => Exposure::Yes,
         Some(Ok(true)) => Exposure::Yes,
         Some(Ok(false)) => Exposure::No,
         Some(Err(error)) => {
@@ -74,23 +74,23 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
             Exposure::Misconfigured
         }
         None if is_disabled => Exposure::Misconfigured,
-        None if !sorted.routers.is_empty() => Exposure::Implied,
-        None if old.is_some() => Exposure::Misconfigured,
+        None if !grouped.routers.is_empty() => Exposure::Implied,
+        None if v1_problem.is_some() => Exposure::Misconfigured,
         None => Exposure::No,
     };
-    let port = sorted.general.get("skep.http.port").map(String::as_str);
-    let targets = targets::parse(&name, sorted.services, port, &mut problems);
+    let port = grouped.general.get("skep.http.port").map(String::as_str);
+    let targets = targets::parse(&name, grouped.services, port, &mut problems);
     // As in Traefik, a service without a router gets a default router, unless it only defines middlewares or
     // has labels for v1.
     let has_port = targets.iter().any(|target| target.port.is_ok());
     let needs_no_router =
-        sorted.routers.is_empty() && !has_port && (!sorted.middlewares.is_empty() || old.is_some());
+        grouped.routers.is_empty() && !has_port && (!grouped.middlewares.is_empty() || v1_problem.is_some());
     let routers = if needs_no_router {
         Vec::new()
     } else {
-        routers::parse(&name, &sorted.routers, &targets, &mut problems)
+        routers::parse(&name, &grouped.routers, &targets, &mut problems)
     };
-    problems.extend(old);
+    problems.extend(v1_problem);
     if exposure == Exposure::No {
         // The service does not use the gateway, so report no problems.
         problems.clear();
@@ -99,7 +99,7 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
         problem.service = service.to_string();
     }
     let flag = |key| {
-        sorted
+        grouped
             .general
             .get(key)
             .is_some_and(|value| options::flag(value) == Ok(true))
@@ -107,11 +107,11 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
     ParsedLabels {
         exposure,
         is_disabled,
-        constraint: sorted.general.get("constraint-label").cloned(),
+        constraint: grouped.general.get("constraint-label").cloned(),
         by_vip: flag("swarm.lbswarm") || flag("docker.lbswarm"),
         routers,
         targets,
-        middlewares: sorted.middlewares,
+        middlewares: grouped.middlewares,
         problems,
     }
 }

@@ -99,9 +99,9 @@ pub fn loosen(path: &str) -> Cow<'_, str> {
 /// Returns the rest of the percent-encoded `path` after `prefix`. `prefix` is not encoded.
 pub fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     let mut rest = path.as_bytes();
-    for wanted in prefix.bytes() {
+    for expected in prefix.bytes() {
         let (byte, length) = first_byte(rest)?;
-        if byte != wanted {
+        if byte != expected {
             return None;
         }
         rest = &rest[length..];

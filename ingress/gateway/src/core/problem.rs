@@ -27,9 +27,9 @@ pub enum Severity {
 }
 
 impl Problem {
-    pub fn new(grade: Severity, label: impl Into<String>, text: impl Into<String>) -> Problem {
+    pub fn new(severity: Severity, label: impl Into<String>, text: impl Into<String>) -> Problem {
         Problem {
-            grade,
+            grade: severity,
             service: String::new(),
             label: label.into(),
             text: text.into(),

@@ -48,8 +48,8 @@ impl Rule {
     /// # Errors
     /// Returns a message for users that says what is wrong and where.
     pub fn parse(text: &str, syntax: Syntax) -> Result<(Rule, Option<String>), String> {
-        let written = syntax::parse(text)?;
-        let modern = translate::to_v3(&written, syntax);
+        let parsed = syntax::parse(text)?;
+        let modern = translate::to_v3(&parsed, syntax);
         let tree = compile(&modern, false)?;
         let mut names = Vec::new();
         tree.names(&mut names);
@@ -58,7 +58,7 @@ impl Rule {
             names,
             tree,
         };
-        Ok((rule, (modern != written).then(|| modern.to_string())))
+        Ok((rule, (modern != parsed).then(|| modern.to_string())))
     }
 
     /// Builds a rule that matches every request that an invalid rule may have meant. Each invalid part counts

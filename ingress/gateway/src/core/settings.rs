@@ -47,14 +47,14 @@ pub struct TrustedProxies(Arc<[IpNet]>);
 
 impl Default for Settings {
     fn default() -> Settings {
-        let known = [
+        let defaults = [
             ("web", Port::Http),
             ("http", Port::Http),
             ("websecure", Port::Https),
             ("https", Port::Https),
         ];
         Settings {
-            entry_points: known.map(|(name, port)| (name.to_string(), Some(port))).into(),
+            entry_points: defaults.map(|(name, port)| (name.to_string(), Some(port))).into(),
             constraint: None,
             is_strict: true,
             redirects: true,
@@ -74,7 +74,7 @@ impl Settings {
             let Some(name) = key.strip_prefix("skep.gateway.") else {
                 continue;
             };
-            let done = match known_labels::find(&key) {
+            let result = match known_labels::find(&key) {
                 Some(_) => settings.set(name, value.trim()),
                 None => Err(known_labels::nearest(&key).map_or_else(
                     || "there is no such setting".to_string(),
@@ -82,7 +82,8 @@ impl Settings {
                 )),
             };
             problems.extend(
-                done.err()
+                result
+                    .err()
                     .map(|error| Problem::new(Severity::Error, label, error)),
             );
         }

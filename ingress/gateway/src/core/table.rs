@@ -59,14 +59,14 @@ pub enum RouteDecision<'a> {
 
 impl Table {
     /// Builds the table. Unchanged parts are reused from the previous table, with their counters.
-    pub fn new(feed: &Feed, former: Option<&Table>) -> Table {
-        let former_catalog = former.map(|table| &table.catalog);
-        let mut catalog = Catalog::new(feed, former_catalog);
+    pub fn new(feed: &Feed, previous: Option<&Table>) -> Table {
+        let previous_catalog = previous.map(|table| &table.catalog);
+        let mut catalog = Catalog::new(feed, previous_catalog);
         let mut services: Vec<&ExposedService> = feed.services.iter().collect();
         services.sort_by_key(|service| (&service.name, &service.id));
         let parsed: Vec<Arc<ParsedLabels>> = services
             .iter()
-            .map(|service| catalog.parse_labels(service, former_catalog))
+            .map(|service| catalog.parse_labels(service, previous_catalog))
             .collect();
         let all = services
             .iter()
@@ -76,13 +76,15 @@ impl Table {
                 config: parsed,
             });
         let (served, excluded): (Vec<_>, Vec<_>) =
-            all.partition(|one| catalog.exclusion_reason(one).is_none());
-        for one in &excluded {
-            catalog.record_excluded(one);
+            all.partition(|routed| catalog.exclusion_reason(routed).is_none());
+        for routed in &excluded {
+            catalog.record_excluded(routed);
         }
-        let targets = Targets::new(&served, |key| former?.targets.get(key).cloned());
-        let registry = catalog.build_registry(feed, &served, &excluded, &targets, former_catalog);
-        let meters = former.map(|table| Arc::clone(&table.meters)).unwrap_or_default();
+        let targets = Targets::new(&served, |key| previous?.targets.get(key).cloned());
+        let registry = catalog.build_registry(feed, &served, &excluded, &targets, previous_catalog);
+        let meters = previous
+            .map(|table| Arc::clone(&table.meters))
+            .unwrap_or_default();
         let trusted = catalog.settings.trusted.clone();
         let mut linker = Linker {
             resolver: Resolver::new(&registry),
@@ -167,7 +169,7 @@ impl Table {
         self.catalog
             .problems
             .iter()
-            .chain(self.catalog.parsed_labels().flat_map(|asked| &asked.problems))
+            .chain(self.catalog.parsed_labels().flat_map(|labels| &labels.problems))
     }
 
     fn to_https(&self, request: &Request<'_>) -> RouteDecision<'_> {

@@ -123,14 +123,14 @@ pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain,
         .iter()
         .map(|line| format!("traefik.http.middlewares.{line}"))
         .collect();
-    let sorted = labels::group_labels(&labels(&lines.iter().map(String::as_str).collect::<Vec<_>>()));
+    let grouped = labels::group_labels(&labels(&lines.iter().map(String::as_str).collect::<Vec<_>>()));
     assert!(
-        sorted
+        grouped
             .problems
             .iter()
             .all(|problem| problem.text != "there is no such label"),
         "{:?}",
-        sorted.problems
+        grouped.problems
     );
     let (settings, _) = Settings::read(&labels(settings));
     let owner = Owner {
@@ -138,7 +138,7 @@ pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain,
         ..Owner::default()
     };
     let hosts = &Hosts::new();
-    let specs = sorted.middlewares.iter();
+    let specs = grouped.middlewares.iter();
     let definitions: Vec<_> = specs.map(|spec| Definition { owner, hosts, spec }).collect();
     let (registry, _) = Registry::new(&definitions, &settings, &|name, _| Ok(name.to_string()), None);
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();

@@ -102,10 +102,10 @@ impl Server {
         let Some((peer, permit)) = self.admit(&mut stream, peer.ip().to_canonical()).await else {
             return;
         };
-        let transit = BodyTracker::new(permit.account.clone());
-        let link = ConnectionState::new(peer, permit, transit.clone());
-        transit
-            .run(pin!(self.serve_connection(stream, link, is_tls)))
+        let tracker = BodyTracker::new(permit.account.clone());
+        let state = ConnectionState::new(peer, permit, tracker.clone());
+        tracker
+            .run(pin!(self.serve_connection(stream, state, is_tls)))
             .await;
     }
 
@@ -135,8 +135,8 @@ impl Server {
         }
     }
 
-    async fn serve_connection(&self, stream: TcpStream, link: ConnectionState, is_tls: bool) {
-        if let Some(mut connection) = self.open(stream, link, is_tls).await
+    async fn serve_connection(&self, stream: TcpStream, state: ConnectionState, is_tls: bool) {
+        if let Some(mut connection) = self.open(stream, state, is_tls).await
             && connection.wait_for_request().await
         {
             if connection.is_http2() {
@@ -150,11 +150,11 @@ impl Server {
     }
 
     /// Performs the TLS handshake, if any. Returns `None` if it failed, or if it was only an ACME challenge.
-    async fn open(&self, stream: TcpStream, mut link: ConnectionState, is_tls: bool) -> Option<Connection> {
+    async fn open(&self, stream: TcpStream, mut state: ConnectionState, is_tls: bool) -> Option<Connection> {
         if !is_tls {
-            return Some(Connection::new(Socket::Plain(stream), link));
+            return Some(Connection::new(Socket::Plain(stream), state));
         }
-        let handshake = link.permit.handshake(self.tls.accept(stream));
+        let handshake = state.permit.handshake(self.tls.accept(stream));
         // Failed handshakes are too common to log. They come from scanners, and from browsers that reject the
         // certificate.
         let stream = tokio::time::timeout(self.gateway.limits.timeouts.handshake, handshake)
@@ -165,8 +165,8 @@ impl Server {
         if tls::is_acme_challenge(session.alpn_protocol()) {
             return None;
         }
-        link.tls = session.protocol_version().and_then(|version| version.as_str());
-        Some(Connection::new(Socket::Tls(Box::new(stream)), link))
+        state.tls = session.protocol_version().and_then(|version| version.as_str());
+        Some(Connection::new(Socket::Tls(Box::new(stream)), state))
     }
 
     async fn serve_http1(&self, connection: Connection) {

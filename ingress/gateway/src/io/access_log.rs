@@ -54,10 +54,10 @@ fn is_zero(number: &u64) -> bool {
 impl AccessLog {
     /// Spawns a thread that writes the lines to `output`.
     pub fn new(output: impl Write + Send + 'static) -> AccessLog {
-        let (lines, waiting) = sync_channel(MAX_QUEUED_LINES);
+        let (lines, receiver) = sync_channel(MAX_QUEUED_LINES);
         let bytes = Arc::new(AtomicUsize::new(0));
         let unwritten = bytes.clone();
-        std::thread::spawn(move || write(waiting, &unwritten, output));
+        std::thread::spawn(move || write(receiver, &unwritten, output));
         AccessLog {
             lines,
             bytes,
@@ -86,10 +86,10 @@ impl AccessLog {
 }
 
 /// Writes the queued lines in batches.
-fn write(waiting: Receiver<Vec<u8>>, unwritten: &AtomicUsize, mut output: impl Write) {
+fn write(receiver: Receiver<Vec<u8>>, unwritten: &AtomicUsize, mut output: impl Write) {
     let mut block = Vec::new();
-    while let Ok(first) = waiting.recv() {
-        let more = waiting.try_iter().take(256);
+    while let Ok(first) = receiver.recv() {
+        let more = receiver.try_iter().take(256);
         for line in std::iter::once(first).chain(more) {
             block.extend_from_slice(&line);
             block.push(b'\n');

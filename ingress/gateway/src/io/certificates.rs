@@ -32,8 +32,8 @@ impl Certificates {
         let mut certificates = Certificates::default();
         let mut problems = Vec::new();
         for certificate in &feed.certificates {
-            let known = previous.by_secret.get(&certificate.name);
-            let loaded = match known.filter(|(known, _)| known == certificate) {
+            let cached = previous.by_secret.get(&certificate.name);
+            let loaded = match cached.filter(|(cached, _)| cached == certificate) {
                 Some((_, loaded)) => Ok(loaded.clone()),
                 None => load::certificate(&certificate.pem).map(Arc::new),
             };
@@ -53,8 +53,8 @@ impl Certificates {
         }
         for challenge in &feed.challenges {
             let domain = challenge.domain.to_ascii_lowercase();
-            let known = previous.challenges.get(&domain);
-            let proof = match known.filter(|(known, _)| known == challenge) {
+            let cached = previous.challenges.get(&domain);
+            let proof = match cached.filter(|(cached, _)| cached == challenge) {
                 Some((_, proof)) => Ok(proof.clone()),
                 None => load::challenge_certificate(challenge),
             };

@@ -50,7 +50,7 @@ pub struct Connection {
     burst: Burst,
     /// How far the first line of the current HTTP/1 request has been read.
     line: RequestLine,
-    link: Arc<ConnectionState>,
+    state: Arc<ConnectionState>,
     /// Gives each request access to the connection's [`ConnectionState`].
     digest: Arc<ProxyDigest>,
     tls: Option<Arc<SslDigest>>,
@@ -89,19 +89,26 @@ impl Stall {
 }
 
 impl Connection {
-    pub fn new(socket: Socket, link: ConnectionState) -> Connection {
+    pub fn new(socket: Socket, state: ConnectionState) -> Connection {
         let session = match &socket {
             Socket::Plain(_) => None,
             Socket::Tls(stream) => Some(stream.get_ref().1),
         };
-        let link = Arc::new(link);
-        let deadline = Instant::now() + link.permit.timeouts().head;
+        let state = Arc::new(state);
+        let deadline = Instant::now() + state.permit.timeouts().head;
         Connection {
             is_http2: session.is_some_and(|session| session.alpn_protocol() == Some(b"h2")),
-            tls: session
-                .map(|_| Arc::new(SslDigest::new("", link.tls.unwrap_or(""), None, None, Vec::new()))),
-            digest: Arc::new(shared::digest(link.clone())),
-            link,
+            tls: session.map(|_| {
+                Arc::new(SslDigest::new(
+                    "",
+                    state.tls.unwrap_or(""),
+                    None,
+                    None,
+                    Vec::new(),
+                ))
+            }),
+            digest: Arc::new(shared::digest(state.clone())),
+            state,
             socket: Some(socket),
             read_ahead: Vec::new(),
             head_len: 0,
@@ -122,29 +129,29 @@ impl Connection {
         // No HTTP/1 method starts with these bytes (RFC 9113, 3.4).
         self.is_http2 |= self.tls.is_none() && self.read_ahead.starts_with(b"PRI ");
         if self.is_http2 {
-            self.link.set_phase(Phase::Streaming);
-            self.link.tracker.begin_request(Some(STALLED_FRAME_BYTES));
+            self.state.set_phase(Phase::Streaming);
+            self.state.tracker.begin_request(Some(STALLED_FRAME_BYTES));
             let first = std::mem::take(&mut self.read_ahead);
-            let heads = self
+            let stats = self
                 .frames
                 .get_or_insert_default()
                 .encode(&first, &mut self.read_ahead);
-            self.burst.add(heads);
+            self.burst.add(stats);
         }
         self.is_http2
     }
 
     pub fn account(&self) -> &Arc<MemoryAccount> {
-        &self.link.permit.account
+        &self.state.permit.account
     }
 
     /// Prepares the connection for the next request.
     pub fn reset(&mut self) {
-        self.link.set_phase(Phase::Head);
+        self.state.set_phase(Phase::Head);
         self.head_len = 0;
         self.line = RequestLine::default();
         self.account().touch();
-        self.deadline = Instant::now() + self.link.permit.limits().idle_timeout();
+        self.deadline = Instant::now() + self.state.permit.limits().idle_timeout();
         self.write_buffer = Vec::new();
         if self.read_ahead.is_empty() {
             self.read_ahead = Vec::new();
@@ -153,8 +160,8 @@ impl Connection {
 
     /// Shortens the deadline for the next request. Used during shutdown.
     pub fn shorten_idle_timeout(&mut self) {
-        let last_call = self.link.permit.timeouts().idle_on_shutdown;
-        self.deadline = self.deadline.min(Instant::now() + last_call);
+        let idle_timeout = self.state.permit.timeouts().idle_on_shutdown;
+        self.deadline = self.deadline.min(Instant::now() + idle_timeout);
     }
 
     /// Waits until `at`. The timer is reset at once only for an earlier deadline. For a later one, it is
@@ -185,9 +192,9 @@ impl Drop for Connection {
             // own time limit.
             SockRef::from(socket.tcp()).set_linger(Some(Duration::ZERO)).ok();
         } else if !self.read_ahead.is_empty()
-            || self.head_len > 0 && matches!(self.link.phase(), Phase::Head | Phase::Body)
+            || self.head_len > 0 && matches!(self.state.phase(), Phase::Head | Phase::Body)
         {
-            socket::linger(socket, self.link.clone());
+            socket::linger(socket, self.state.clone());
         }
     }
 }

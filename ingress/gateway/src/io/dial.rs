@@ -112,9 +112,9 @@ impl SentRequest {
 
     /// Whether the task closed the connection before any byte of the request arrived.
     pub fn is_undelivered(&self) -> bool {
-        let now = TcpCounters::read(&self.connection);
-        now.is_some_and(|now| {
-            now.acknowledged == self.before.acknowledged && now.received == self.before.received + 1
+        let current = TcpCounters::read(&self.connection);
+        current.is_some_and(|current| {
+            current.acknowledged == self.before.acknowledged && current.received == self.before.received + 1
         })
     }
 }

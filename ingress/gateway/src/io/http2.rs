@@ -33,11 +33,16 @@ pub struct Http2Proxy {
 }
 
 impl Http2Proxy {
-    async fn serve(&self, mut session: ServerSession, link: &ConnectionState, shutdown: &ShutdownWatch) {
+    async fn serve(
+        &self,
+        mut session: ServerSession,
+        connection: &ConnectionState,
+        shutdown: &ShutdownWatch,
+    ) {
         let has_body = !session.is_body_done();
         let headers = &session.req_header().headers;
         let is_large = has_body && framing::content_length(headers).is_none_or(|size| size > SMALL_BODY_SIZE);
-        let _window = is_large.then(|| link.reserve_window(CONNECTION_WINDOW_SIZE.into()));
+        let _window = is_large.then(|| connection.reserve_window(CONNECTION_WINDOW_SIZE.into()));
         // gRPC requests are exempt from the timeout, because a streaming client may be idle for a long time.
         let is_grpc = headers
             .get(CONTENT_TYPE)
@@ -63,18 +68,20 @@ impl HttpServerApp for Http2Proxy {
         mut session: ServerSession,
         shutdown: &ShutdownWatch,
     ) -> Option<ReusedHttpStream> {
-        let link = ConnectionState::from_digest(session.digest())?.clone();
-        let tracker = BodyTracker::new(link.permit.account.open_request_account());
+        let connection = ConnectionState::from_digest(session.digest())?.clone();
+        let tracker = BodyTracker::new(connection.permit.account.open_request_account());
         let _reservation = tracker.account.reserve(REQUEST_MEMORY);
         session.req_header_mut().extensions_mut().insert(tracker.clone());
-        tracker.run(pin!(self.serve(session, &link, shutdown))).await;
+        tracker
+            .run(pin!(self.serve(session, &connection, shutdown)))
+            .await;
         // The end of the response may still be in the connection's send queue. Only closing the connection is
         // sure to free that memory.
         if !tracker.is_sent() {
             tokio::select! {
                 biased;
                 () = tracker.sent() => {}
-                () = async { tracker.account.evicted().await; tokio::task::yield_now().await } => link.permit.account.evict(),
+                () = async { tracker.account.evicted().await; tokio::task::yield_now().await } => connection.permit.account.evict(),
             }
         }
         None

@@ -104,8 +104,8 @@ impl MemoryBudget {
         }
         accounts.retain(|account| !account.is_evicted());
         let now = self.now();
-        let holders: Vec<Consumer> = accounts.iter().map(|account| account.usage(now)).collect();
-        let evicted = eviction::evict(&holders, self.size - self.size / HEADROOM_DIVISOR);
+        let consumers: Vec<Consumer> = accounts.iter().map(|account| account.usage(now)).collect();
+        let evicted = eviction::evict(&consumers, self.size - self.size / HEADROOM_DIVISOR);
         for at in &evicted {
             accounts[*at].evict();
         }
@@ -117,7 +117,7 @@ impl MemoryBudget {
                 "the gateway is full ({} MiB for clients) and ends the connections and requests that waited longest, now those of {}; \
                  unless this is an attack, give the service skep-gateway more memory",
                 self.size >> 20,
-                holders[*first].client,
+                consumers[*first].client,
             );
         }
     }

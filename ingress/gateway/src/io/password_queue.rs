@@ -68,12 +68,12 @@ impl PasswordQueue {
 
     /// Waits for a core.
     pub async fn acquire_core(&self, first: ClientPermit) -> CheckPermit {
-        let wrong = self
+        let last_failure = self
             .clients()
             .get(&first.client)
             .and_then(|client| client.last_failure);
         // The semaphores are never closed.
-        let guessing = match wrong.is_some_and(|wrong| wrong.elapsed() < FAILURE_TTL) {
+        let guessing = match last_failure.is_some_and(|last_failure| last_failure.elapsed() < FAILURE_TTL) {
             true => self.guessing.clone().acquire_owned().await.ok(),
             false => None,
         };

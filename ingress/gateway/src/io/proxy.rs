@@ -55,14 +55,13 @@ impl Proxy {
     }
 
     /// Whether the request has retries left, and there is a task that it has not tried.
-    fn can_retry(&self, call: &ProxyContext) -> bool {
+    fn can_retry(&self, ctx: &ProxyContext) -> bool {
         let state = self.gateway.state.load();
-        let others = usize::try_from(call.changes.attempts)
+        let others = usize::try_from(ctx.changes.attempts)
             .unwrap_or(usize::MAX)
             .max(MIN_RETRIES);
-        let target = call.target(&state.table);
-        call.tried.len() <= others
-            && target.is_some_and(|target| state.tasks.has_untried(target, &call.tried))
+        let target = ctx.target(&state.table);
+        ctx.tried.len() <= others && target.is_some_and(|target| state.tasks.has_untried(target, &ctx.tried))
     }
 }
 
@@ -77,44 +76,41 @@ impl ProxyHttp for Proxy {
     /// Adds no module, because `early_request_filter` adds compression only to requests that need it.
     fn init_downstream_modules(&self, _: &mut HttpModules) {}
 
-    async fn early_request_filter(&self, session: &mut Session, call: &mut ProxyContext) -> Result<()> {
-        call.reply = self.gateway.route_request(session, call).await.err();
-        if call.changes.compress {
+    async fn early_request_filter(&self, session: &mut Session, ctx: &mut ProxyContext) -> Result<()> {
+        ctx.reply = self.gateway.route_request(session, ctx).await.err();
+        if ctx.changes.compress {
             session.downstream_modules_ctx = self.compression_modules.build_ctx();
             if let Some(compression) = session.downstream_modules_ctx.get_mut::<Compression>() {
-                compression.tracker = call.tracker.clone();
+                compression.tracker = ctx.tracker.clone();
             }
         }
         Ok(())
     }
 
-    async fn request_filter(&self, session: &mut Session, call: &mut ProxyContext) -> Result<bool> {
-        let Some(reply) = call.reply.take() else {
+    async fn request_filter(&self, session: &mut Session, ctx: &mut ProxyContext) -> Result<bool> {
+        let Some(reply) = ctx.reply.take() else {
             return Ok(false);
         };
-        response::write(session, reply, call).await?;
+        response::write(session, reply, ctx).await?;
         Ok(true)
     }
 
-    async fn upstream_peer(&self, session: &mut Session, call: &mut ProxyContext) -> Result<Box<HttpPeer>> {
+    async fn upstream_peer(&self, session: &mut Session, ctx: &mut ProxyContext) -> Result<Box<HttpPeer>> {
         let state = self.gateway.state.load();
         let none = || Error::new(ErrorType::HTTPStatus(503));
-        let target = call.target(&state.table).ok_or_else(none)?;
+        let target = ctx.target(&state.table).ok_or_else(none)?;
         let headers = &session.req_header().headers;
-        let (active, address) = state
-            .tasks
-            .choose(target, headers, &call.tried)
-            .ok_or_else(none)?;
+        let (active, address) = state.tasks.choose(target, headers, &ctx.tried).ok_or_else(none)?;
         let peer = active.peer(
             address,
             target.scheme,
             session.is_upgrade_req(),
             self.gateway.limits.has_memory_limit,
         );
-        call.upstream = Some((active, address));
+        ctx.upstream = Some((active, address));
         // A retry sends the body again from the start.
-        call.received = 0;
-        call.sent = None;
+        ctx.received = 0;
+        ctx.sent = None;
         Ok(peer)
     }
 
@@ -122,18 +118,18 @@ impl ProxyHttp for Proxy {
         &self,
         _: &mut Session,
         peer: &HttpPeer,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
         mut error: BError,
     ) -> BError {
-        if let Some((active, _)) = call.upstream.take() {
+        if let Some((active, _)) = ctx.upstream.take() {
             if self.gateway.state.load().tasks.start_cooldown(&active.task) {
                 let reason = error.etype().as_str();
                 warn!(task = active.task.id, %peer, reason, "the task takes no connection");
             }
-            call.tried.push(active.task.clone());
+            ctx.tried.push(active.task.clone());
         }
         // Nothing of the request was sent.
-        error.set_retry(self.can_retry(call));
+        error.set_retry(self.can_retry(ctx));
         error
     }
 
@@ -146,13 +142,13 @@ impl ProxyHttp for Proxy {
         _: &HttpPeer,
         _: RawFd,
         digest: Option<&Digest>,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
     ) -> Result<()> {
         if !is_reused || session.req_header().method.is_idempotent() {
             return Ok(());
         }
-        call.sent = digest.and_then(SentRequest::new);
-        if call.sent.as_ref().is_none_or(SentRequest::was_open) {
+        ctx.sent = digest.and_then(SentRequest::new);
+        if ctx.sent.as_ref().is_none_or(SentRequest::was_open) {
             return Ok(());
         }
         let mut error = Error::new_up(ErrorType::ConnectionClosed);
@@ -165,7 +161,7 @@ impl ProxyHttp for Proxy {
         _: &HttpPeer,
         session: &mut Session,
         mut error: BError,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
         is_reused: bool,
     ) -> BError {
         let has_responded = session
@@ -175,7 +171,7 @@ impl ProxyHttp for Proxy {
             && !matches!(error.etype(), ErrorType::ReadTimedout | ErrorType::WriteTimedout);
         // An HTTP/2 task reports explicitly that it did not process the request.
         let is_unprocessed = error.retry == RetryType::Decided(true)
-            || call.sent.take().is_some_and(|sent| sent.is_undelivered());
+            || ctx.sent.take().is_some_and(|sent| sent.is_undelivered());
         let may_repeat = is_unprocessed || session.req_header().method.is_idempotent();
         let is_buffered = !session.as_downstream().retry_buffer_truncated();
         if has_responded || !is_broken || !may_repeat || !is_buffered {
@@ -184,10 +180,10 @@ impl ProxyHttp for Proxy {
         }
         // A task that closed an idle connection is healthy, and may get the request again on a new
         // connection.
-        if !is_reused && let Some((active, _)) = call.upstream.take() {
-            call.tried.push(active.task.clone());
+        if !is_reused && let Some((active, _)) = ctx.upstream.take() {
+            ctx.tried.push(active.task.clone());
         }
-        error.set_retry(is_reused || self.can_retry(call));
+        error.set_retry(is_reused || self.can_retry(ctx));
         error
     }
 
@@ -195,9 +191,9 @@ impl ProxyHttp for Proxy {
         &self,
         session: &mut Session,
         request: &mut RequestHeader,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
     ) -> Result<()> {
-        let own_host = match (&call.upstream, &call.router) {
+        let own_host = match (&ctx.upstream, &ctx.router) {
             (Some((_, address)), Some(router)) if !router.target.passes_host => {
                 let host = HeaderValue::try_from(address.to_string());
                 Some(host.or_err(ErrorType::InternalError, "the address of a task")?)
@@ -209,10 +205,10 @@ impl ProxyHttp for Proxy {
             if !is_http2 {
                 forwarding::restore_upgrade(session.req_header(), headers);
             }
-            if let Some(link) = &call.connection {
+            if let Some(connection) = &ctx.connection {
                 let origin = Origin {
-                    peer: &link.peer_name,
-                    is_tls: call.is_tls,
+                    peer: &connection.peer_name,
+                    is_tls: ctx.is_tls,
                     server: &self.gateway.name,
                 };
                 forwarding::set_forwarding_headers(headers, &origin);
@@ -220,9 +216,9 @@ impl ProxyHttp for Proxy {
             if let Some(host) = own_host {
                 headers.insert(HOST, host);
             }
-            request::apply(&call.changes.headers, headers);
+            request::apply(&ctx.changes.headers, headers);
         });
-        if let Some(path) = &call.changes.path_and_query {
+        if let Some(path) = &ctx.changes.path_and_query {
             request.set_raw_path(path.as_str().as_bytes())?;
         }
         // pingora does not forward "100 Continue" from an HTTP/2 task, so send it here. Otherwise the client
@@ -238,19 +234,19 @@ impl ProxyHttp for Proxy {
         session: &mut Session,
         body: &mut Option<Bytes>,
         is_end: bool,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
     ) -> Result<()> {
         let size = body.as_ref().map_or(0, Bytes::len);
-        call.received += size as u64;
-        if let Some(upload) = &call.upload {
+        ctx.received += size as u64;
+        if let Some(upload) = &ctx.upload {
             upload.add(size);
         }
-        if call.changes.max_body.is_some_and(|max| call.received > max) {
+        if ctx.changes.max_body.is_some_and(|max| ctx.received > max) {
             return Err(Error::new(ErrorType::HTTPStatus(413)));
         }
-        call.track(body);
+        ctx.track(body);
         if is_end && !session.was_upgraded() {
-            call.expect(Phase::Response);
+            ctx.expect(Phase::Response);
         }
         Ok(())
     }
@@ -259,30 +255,30 @@ impl ProxyHttp for Proxy {
         &self,
         session: &mut Session,
         response: &mut ResponseHeader,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
     ) -> Result<()> {
-        if let Some(transit) = &call.tracker {
-            transit.expect_body(response::size(response));
+        if let Some(tracker) = &ctx.tracker {
+            tracker.expect_body(response::size(response));
         }
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
-            call.expect(Phase::Streaming);
+            ctx.expect(Phase::Streaming);
             // A WebSocket may be idle for a long time.
             session.as_downstream_mut().set_read_timeout(None);
         }
         if response.status.is_informational() {
             return Ok(());
         }
-        if let Some(upload) = &call.upload {
+        if let Some(upload) = &ctx.upload {
             upload.end();
         }
-        if call.changes.max_response_body.is_some()
+        if ctx.changes.max_response_body.is_some()
             && session.req_header().method != Method::HEAD
             && let Some(size) = response::size(response)
         {
-            call.check_response_size(size)?;
+            ctx.check_response_size(size)?;
         }
         forwarding::remove_response_hop_by_hop(response);
-        if let Some(changes) = call
+        if let Some(changes) = ctx
             .run
             .as_ref()
             .map(|run| run.response(response.status, &response.headers))
@@ -293,12 +289,12 @@ impl ProxyHttp for Proxy {
                     .fetch_error_page(session.req_header(), &page, response.status)
                     .await
             {
-                call.reply = Some(reply);
+                ctx.reply = Some(reply);
                 return Err(Error::new(REPLACED));
             }
             response::edit(response, &changes.headers)?;
         }
-        if let Some(cookie) = call.new_cookie() {
+        if let Some(cookie) = ctx.new_cookie() {
             response.append_header(SET_COOKIE, cookie)?;
         }
         Ok(())
@@ -309,11 +305,11 @@ impl ProxyHttp for Proxy {
         _: &mut Session,
         body: &mut Option<Bytes>,
         _: bool,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
     ) -> Result<Option<Duration>> {
-        call.response_bytes += body.as_ref().map_or(0, Bytes::len) as u64;
-        call.check_response_size(call.response_bytes)?;
-        call.track(body);
+        ctx.response_bytes += body.as_ref().map_or(0, Bytes::len) as u64;
+        ctx.check_response_size(ctx.response_bytes)?;
+        ctx.track(body);
         Ok(None)
     }
 
@@ -335,20 +331,20 @@ impl ProxyHttp for Proxy {
         &self,
         session: &mut Session,
         error: &Error,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
     ) -> FailToProxy {
         let status = error_status(error);
         let has_responded = session
             .response_written()
             .is_some_and(|response| !response.status.is_informational());
         if let Some(status) = status.filter(|_| !has_responded) {
-            let reply = match call.reply.take() {
+            let reply = match ctx.reply.take() {
                 Some(reply) => reply,
-                None => self.gateway.error_reply(session.req_header(), call, status).await,
+                None => self.gateway.error_reply(session.req_header(), ctx, status).await,
             };
             session.set_keepalive(None);
             // If the write fails, the client is gone.
-            response::write(session, reply, call).await.ok();
+            response::write(session, reply, ctx).await.ok();
         }
         // The connection is not reused, because it may be in the middle of a message.
         FailToProxy {
@@ -357,19 +353,19 @@ impl ProxyHttp for Proxy {
         }
     }
 
-    async fn logging(&self, session: &mut Session, error: Option<&Error>, call: &mut ProxyContext) {
-        if let Some(link) = call
+    async fn logging(&self, session: &mut Session, error: Option<&Error>, ctx: &mut ProxyContext) {
+        if let Some(connection) = ctx
             .connection
             .as_ref()
             .filter(|_| session.as_downstream().is_http2())
             && error.is_some_and(|error| error_status(error).is_none())
         {
-            link.count_cancelled();
+            connection.count_cancelled();
         }
         let state = self.gateway.state.load();
-        call.count(session, error, &state.table);
+        ctx.count(session, error, &state.table);
         if state.logs_access {
-            self.gateway.log.add(call.log_entry(session, error));
+            self.gateway.log.add(ctx.log_entry(session, error));
         }
     }
 

@@ -93,13 +93,13 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
     let listeners = bind(options.http, options.https)?;
     let current = None;
     let next = None;
-    let former = Vec::new();
+    let draining = Vec::new();
     let mut supervisor = Supervisor {
         options,
         listeners,
         current,
         next,
-        draining: former,
+        draining,
         broken: None,
     };
     loop {
@@ -161,9 +161,9 @@ impl Supervisor {
         };
         if is_ready {
             info!("the new worker has taken over");
-            let former = self.current.replace(next);
-            former.iter().for_each(Worker::drain);
-            self.draining.extend(former);
+            let previous = self.current.replace(next);
+            previous.iter().for_each(Worker::drain);
+            self.draining.extend(previous);
         } else {
             self.mark_broken(&next);
             next.drain();

@@ -72,7 +72,7 @@ impl Default for Tasks {
 
 impl Tasks {
     /// Tasks that were already in the previous feed keep their counters.
-    pub fn new(feed: &Feed, former: &Tasks) -> Tasks {
+    pub fn new(feed: &Feed, previous: &Tasks) -> Tasks {
         let hasher = RandomState::new();
         let ids = feed.services.iter().flat_map(|service| {
             // With `lbswarm`, the only backend is the virtual IP, under the id of the service.
@@ -80,15 +80,15 @@ impl Tasks {
             service.tasks.iter().map(|task| &task.task_id).chain(vip)
         });
         let by_id = ids.map(|id| {
-            let known = former.by_id.get(id).cloned();
+            let existing = previous.by_id.get(id).cloned();
             (
                 id.clone(),
-                known.unwrap_or_else(|| Arc::new(Task::new(id, hasher.hash_one(id)))),
+                existing.unwrap_or_else(|| Arc::new(Task::new(id, hasher.hash_one(id)))),
             )
         });
         Tasks {
             by_id: by_id.collect(),
-            start: former.start,
+            start: previous.start,
         }
     }
 
@@ -104,28 +104,28 @@ impl Tasks {
             .as_ref()
             .and_then(|sticky| balance::cookie(headers, &sticky.name));
         let is_tried = |task: &Arc<Task>| tried.iter().any(|other| Arc::ptr_eq(other, task));
-        let known = |backend: &Backend| self.by_id.get(&backend.task_id);
+        let task_of = |backend: &Backend| self.by_id.get(&backend.task_id);
         let address = |backend: &Backend| SocketAddr::new(backend.address, target.port);
         if let Some(sticky_cookie) = sticky_cookie {
             let mut all = target
                 .backends
                 .iter()
-                .filter_map(|backend| Some((known(backend)?, backend)));
+                .filter_map(|backend| Some((task_of(backend)?, backend)));
             let found = all.find(|(task, _)| task.cookie == sticky_cookie && !is_tried(task));
             if let Some((task, backend)) = found.filter(|(task, _)| !self.is_cooling_down(task)) {
                 return Some((ActiveRequest::new(task.clone(), false), address(backend)));
             }
         }
         let load = |index: usize| {
-            let task = target.backends.get(index).and_then(known)?;
+            let task = target.backends.get(index).and_then(task_of)?;
             (!self.is_cooling_down(task) && !is_tried(task))
                 .then(|| task.open_requests.load(Ordering::Relaxed))
         };
         let chosen = balance::choose(target.backends.len(), rand::random(), load)?;
         // If no task was available, the chosen task may be gone or already tried.
-        let left = target.backends[chosen..].iter().chain(&target.backends[..chosen]);
-        let mut left = left.filter_map(|backend| Some((known(backend)?, backend)));
-        let (task, backend) = left.find(|(task, _)| !is_tried(task))?;
+        let candidates = target.backends[chosen..].iter().chain(&target.backends[..chosen]);
+        let mut candidates = candidates.filter_map(|backend| Some((task_of(backend)?, backend)));
+        let (task, backend) = candidates.find(|(task, _)| !is_tried(task))?;
         Some((
             ActiveRequest::new(task.clone(), target.sticky.is_some()),
             address(backend),
@@ -134,11 +134,11 @@ impl Tasks {
 
     /// Whether there is a task that was not tried.
     pub fn has_untried(&self, target: &Target, tried: &[Arc<Task>]) -> bool {
-        let mut known = target
+        let mut tasks = target
             .backends
             .iter()
             .filter_map(|backend| self.by_id.get(&backend.task_id));
-        known.any(|task| !tried.iter().any(|other| Arc::ptr_eq(other, task)))
+        tasks.any(|task| !tried.iter().any(|other| Arc::ptr_eq(other, task)))
     }
 
     /// Starts a cooldown of [`FAILURE_COOLDOWN`] for a task that refused a connection. The task is avoided,

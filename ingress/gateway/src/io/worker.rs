@@ -198,17 +198,17 @@ fn spawn_threads(
         .partition(|listener| listener.protocol == Protocol::Http);
     let acceptor = TlsAcceptor::from(tls::config(gateway.state.clone())?);
     let authorities = Arc::new(placeholder_ca_file()?);
-    let mut shares: Vec<Vec<Listener>> = Vec::new();
-    shares.resize_with(plain.len().max(tls.len()), Vec::new);
+    let mut groups: Vec<Vec<Listener>> = Vec::new();
+    groups.resize_with(plain.len().max(tls.len()), Vec::new);
     for listeners in [plain, tls] {
-        for (share, listener) in shares.iter_mut().zip(listeners) {
+        for (group, listener) in groups.iter_mut().zip(listeners) {
             configure_listener(&listener, gateway.limits.has_memory_limit)
                 .map_err(failed("preparing a socket"))?;
-            share.push(listener);
+            group.push(listener);
         }
     }
     let mut threads = Vec::new();
-    for share in shares {
+    for group in groups {
         let (close, closing) = watch::channel(false);
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(failed("starting a runtime"))?;
@@ -220,7 +220,7 @@ fn spawn_threads(
             runtime.block_on(async move {
                 let path = format!("/proc/self/fd/{}", authorities.as_raw_fd());
                 let server = Server::new(gateway, acceptor, closing, replaced, path);
-                for Listener { protocol, socket } in share {
+                for Listener { protocol, socket } in group {
                     match TcpListener::from_std(socket) {
                         Ok(socket) => drop(tokio::spawn(
                             server.clone().accept(socket, protocol == Protocol::Https),

@@ -157,7 +157,7 @@ fn format_certificates(list: &CertificateList) -> String {
         _ => rows.to_string(),
     };
     match &list.obstacle {
-        Some(obstacle) => format!("{rows}\n\n{obstacle}"),
+        Some(blocker) => format!("{rows}\n\n{blocker}"),
         None => rows,
     }
 }

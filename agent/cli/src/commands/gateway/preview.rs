@@ -51,10 +51,10 @@ pub fn check_constraint(settings: &Labels, config: &GatewayConfig) -> anyhow::Re
 
 /// What is served now, and what would be served with these settings.
 pub fn reports(mut config: GatewayConfig, settings: &Labels) -> (Report, Report) {
-    let now = config.is_on.then(|| Table::new(&config.feed, None));
+    let current = config.is_on.then(|| Table::new(&config.feed, None));
     config.feed.settings.extend(settings.clone());
-    let after = Table::new(&config.feed, now.as_ref()).report();
-    (now.map(|table| table.report()).unwrap_or_default(), after)
+    let after = Table::new(&config.feed, current.as_ref()).report();
+    (current.map(|table| table.report()).unwrap_or_default(), after)
 }
 
 /// Warnings about routes that Traefik's static configuration may have treated differently.

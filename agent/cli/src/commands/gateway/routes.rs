@@ -78,11 +78,11 @@ impl GatewayConfig {
 /// Fetches the gateway's configuration. While the gateway is off, it has the settings that `skep gateway on`
 /// would use.
 pub async fn fetch_config() -> anyhow::Result<GatewayConfig> {
-    let mut page: GatewayConfig = skep_client::get("/skep/gateway").await?;
-    if !page.is_on && page.saved_spec.is_none() {
-        page.reset();
+    let mut config: GatewayConfig = skep_client::get("/skep/gateway").await?;
+    if !config.is_on && config.saved_spec.is_none() {
+        config.reset();
     }
-    Ok(page)
+    Ok(config)
 }
 
 pub async fn list(output: &Output) -> anyhow::Result<()> {
@@ -256,9 +256,9 @@ pub async fn middleware(command: &MiddlewareCommand) -> anyhow::Result<()> {
             let report = Table::new(&feed, None).report();
             let prefix = format!("{MIDDLEWARE_PREFIX}{name}.");
             let mut problems = report.problems.iter();
-            let wrong = problems.find(|p| p.grade == Severity::Error && p.label.starts_with(&prefix));
-            if let Some(wrong) = wrong {
-                bail!("{}: {}", wrong.label, wrong.text);
+            let invalid = problems.find(|p| p.grade == Severity::Error && p.label.starts_with(&prefix));
+            if let Some(invalid) = invalid {
+                bail!("{}: {}", invalid.label, invalid.text);
             }
         }
     }

@@ -83,14 +83,14 @@ pub async fn run(peer: PeerOptions) -> anyhow::Result<()> {
     let listener = TcpListener::bind(&addresses[..])
         .await
         .context("listen on port 80")?;
-    let own = std::env::var(NODE_ENV).with_context(|| format!("read {NODE_ENV}"))?;
+    let node_name = std::env::var(NODE_ENV).with_context(|| format!("read {NODE_ENV}"))?;
     tokio::spawn(async move {
         let handle = |stream, _| respond(stream);
         accept(&listener, &mut JoinSet::new(), handle).await
     });
     tokio::select! {
         _ = stop.recv() => return Ok(()),
-        report = run_checks(&peer, own) => say!("{}", serde_json::to_string(&report)?),
+        report = run_checks(&peer, node_name) => say!("{}", serde_json::to_string(&report)?),
     }
     stop.recv().await;
     Ok(())

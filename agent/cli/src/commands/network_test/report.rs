@@ -45,12 +45,12 @@ pub enum ClientAddress {
 
 impl ClientAddress {
     /// Classifies a connection from the local node to the node that advertises `entry`.
-    pub fn classify(source: SourceAddress, own: IpAddr, entry: IpAddr) -> Self {
+    pub fn classify(source: SourceAddress, local_ip: IpAddr, entry: IpAddr) -> Self {
         let is_masqueraded = !is_public(source.sent) && is_public(source.seen) && source.seen != entry;
-        if entry == own {
+        if entry == local_ip {
             // A node's own connections do not pass its uplink.
             Self::Untested
-        } else if source.seen == source.sent || source.seen == own {
+        } else if source.seen == source.sent || source.seen == local_ip {
             Self::Preserved
         } else if is_masqueraded {
             Self::Untested
@@ -78,8 +78,8 @@ impl Results {
 
     /// The nodes whose containers responded to this one.
     fn reached(&self, report: &PeerReport) -> BTreeSet<&str> {
-        let answered = report.tasks.iter().filter(|(_, error)| error.is_empty());
-        answered
+        let responded = report.tasks.iter().filter(|(_, error)| error.is_empty());
+        responded
             .filter_map(|(address, _)| self.addresses.get(address).map(String::as_str))
             .collect()
     }
@@ -89,7 +89,7 @@ impl Results {
         for node in &self.nodes {
             for service in [PLAIN, ENCRYPTED] {
                 match self.report(node, service) {
-                    Some(report) => self.failures_of(report, &mut failures),
+                    Some(report) => self.collect_failures(report, &mut failures),
                     None => {
                         let reason = self
                             .unstarted
@@ -124,7 +124,7 @@ impl Results {
         failures
     }
 
-    fn failures_of(&self, report: &PeerReport, failures: &mut Vec<String>) {
+    fn collect_failures(&self, report: &PeerReport, failures: &mut Vec<String>) {
         let node = &report.node;
         let network = network_kind(&report.service);
         let reached = self.reached(report);

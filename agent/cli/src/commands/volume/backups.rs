@@ -112,16 +112,16 @@ pub fn find_by_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<
 /// timestamp never count.
 pub fn for_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&'a Backup> {
     let limit = (Timestamp::now().as_second() + MAX_CLOCK_SKEW_S) * SECOND;
-    let mut own: Vec<&Backup> = oldest_first
+    let mut matching: Vec<&Backup> = oldest_first
         .iter()
         .filter(|backup| backup.contains_volume(id) && backup.at <= limit)
         .collect();
-    let since = own
+    let since = matching
         .iter()
         .find(|backup| backup.swarm == swarm)
         .map_or(i64::MAX, |backup| backup.at);
-    own.retain(|backup| backup.swarm == swarm || backup.at < since);
-    own
+    matching.retain(|backup| backup.swarm == swarm || backup.at < since);
+    matching
 }
 
 pub fn show(backup: &Backup, own_swarm: &str) {
@@ -245,7 +245,7 @@ async fn find_recovery_point(
 
 /// Rejects a time in the future. It would select the newest data, which contains the very mistake that the
 /// user wants to undo.
-fn ensure_past(text: &str, zone: &TimeZone, now: Timestamp) -> anyhow::Result<()> {
+fn ensure_not_future(text: &str, zone: &TimeZone, now: Timestamp) -> anyhow::Result<()> {
     // A date alone stands for the end of its day, so today's date is allowed.
     let slack = if text.contains(':') { 60 } else { 24 * 3600 };
     let clock = now
@@ -266,7 +266,7 @@ pub async fn restore(
     yes: bool,
 ) -> anyhow::Result<()> {
     if let Some(text) = &choice.at {
-        ensure_past(text, &TimeZone::system(), Timestamp::now())?;
+        ensure_not_future(text, &TimeZone::system(), Timestamp::now())?;
     }
     let (mut location, origin) = match find_recovery_point(&selector, &choice).await? {
         Some(found) => found,
@@ -356,7 +356,7 @@ mod tests {
             "2026-12-24",
         ];
         assert_eq!(
-            times.map(|text| ensure_past(text, &zone, now).is_ok()),
+            times.map(|text| ensure_not_future(text, &zone, now).is_ok()),
             [true, true, false, false]
         );
     }

@@ -20,8 +20,8 @@ fn estimate_duration(size: u64) -> String {
 pub fn proposal(proposal: &Proposal) -> String {
     let from = &proposal.from;
     let mut lines = Vec::new();
-    for one in &proposal.moves {
-        lines.extend(describe_move(from, one));
+    for proposed in &proposal.moves {
+        lines.extend(describe_move(from, proposed));
     }
     for staying in &proposal.stays {
         lines.push(format!(
@@ -34,8 +34,8 @@ pub fn proposal(proposal: &Proposal) -> String {
         return format!("{from} has no data to move");
     }
     if !proposal.moves.is_empty() {
-        let total: u64 = proposal.moves.iter().filter_map(|one| one.bytes).sum();
-        let is_known = proposal.moves.iter().all(|one| one.bytes.is_some());
+        let total: u64 = proposal.moves.iter().filter_map(|proposed| proposed.bytes).sum();
+        let is_known = proposal.moves.iter().all(|proposed| proposed.bytes.is_some());
         lines.push(match is_known {
             true => format!("Copying {} takes {} at 1 Gbit/s.", format_bytes(total), estimate_duration(total)),
             false => "Some data has too many files to measure now, so time and room are unknown. If a disk fills up, that move is undone.".to_string(),
@@ -47,28 +47,28 @@ pub fn proposal(proposal: &Proposal) -> String {
     lines.join("\n")
 }
 
-fn describe_move(from: &str, one: &ProposedMove) -> Vec<String> {
-    let volumes = one.volumes.join(", ");
-    let to = &one.to;
-    let mut lines = vec![match one.bytes {
+fn describe_move(from: &str, proposed: &ProposedMove) -> Vec<String> {
+    let volumes = proposed.volumes.join(", ");
+    let to = &proposed.to;
+    let mut lines = vec![match proposed.bytes {
         Some(size) => format!(
             "{volumes} ({}): {from} -> {to}, where {} stay free",
             format_bytes(size),
-            format_bytes(one.free_after)
+            format_bytes(proposed.free_after)
         ),
         None => format!(
             "{volumes} (size unknown): {from} -> {to}, where {} are free",
-            format_bytes(one.free_after)
+            format_bytes(proposed.free_after)
         ),
     }];
-    lines.push(match one.stopping.is_empty() {
+    lines.push(match proposed.stopping.is_empty() {
         true => "  No service stops.".to_string(),
         false => format!(
             "  Stops {} after the copy: for the program's own stop and start, and about 3 s more (longer if it writes to large files).",
-            one.stopping.join(", ")
+            proposed.stopping.join(", ")
         ),
     });
-    let replaced = one.replaced.iter();
+    let replaced = proposed.replaced.iter();
     lines.extend(
         replaced
             .map(|volume| format!("  {to} has other data in {volume}. That data is kept under a new name.")),
@@ -121,9 +121,9 @@ pub fn outcome(row: &MoveRow) -> Vec<String> {
             row.pause_ms as f64 / 1000.0
         ));
     }
-    for kept in &row.kept {
-        let node = &kept.node;
-        let name = &kept.name;
+    for retained in &row.kept {
+        let node = &retained.node;
+        let name = &retained.name;
         lines.push(match name.starts_with('/') {
             true => format!("  kept on {node}: the folder {name}"),
             false => format!("  kept on {node}: {name} (to remove it: skep volume rm {name})"),
@@ -162,13 +162,13 @@ pub fn moves(rows: Vec<MoveRow>) -> String {
     }
     let mut table = table(&["VOLUMES", "FROM", "TO", "STATE", "RETAINED"]);
     for row in rows {
-        let kept = row
+        let retained = row
             .kept
             .iter()
-            .map(|kept| format!("{}: {}", kept.node, kept.name));
-        let kept = kept.collect::<Vec<_>>().join(", ");
+            .map(|retained| format!("{}: {}", retained.node, retained.name));
+        let retained = retained.collect::<Vec<_>>().join(", ");
         let state = progress(&row);
-        table.add_row([row.volumes.join(", "), row.from, row.to, state, kept]);
+        table.add_row([row.volumes.join(", "), row.from, row.to, state, retained]);
     }
     table.to_string()
 }

@@ -46,11 +46,11 @@ pub async fn start(options: MoveOptions) -> anyhow::Result<()> {
         yes,
         detach,
     } = options;
-    let is_one = volume.is_some();
+    let is_single_volume = volume.is_some();
     say_error!("measuring the data");
     let proposal: Proposal =
         skep_client::post("/skep/moves/proposal", &MoveRequest { volume, from, to }).await?;
-    if let (true, Some(staying)) = (is_one, proposal.stays.first()) {
+    if let (true, Some(staying)) = (is_single_volume, proposal.stays.first()) {
         bail!("{} cannot move: {}", staying.volumes.join(", "), staying.reason);
     }
     say!("{}", move_format::proposal(&proposal));

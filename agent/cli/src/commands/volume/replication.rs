@@ -163,12 +163,12 @@ fn format_overview(Overview { every_s, copies, .. }: Overview) -> String {
 }
 
 fn cells(row: ReplicationRow) -> [String; 9] {
-    let held = &row.held;
+    let stored = &row.held;
     let is_complete = row.held.at != 0;
     let if_complete = |text: String| if is_complete { text } else { "-".to_string() };
     let notes = [
         (row.to.is_some() && !is_complete)
-            .then(|| format!("first copy: {} so far", format_bytes(held.bytes))),
+            .then(|| format!("first copy: {} so far", format_bytes(stored.bytes))),
         row.trouble,
         lag_note(row.every_s, row.real_interval_s),
         row.is_relayed
@@ -178,14 +178,14 @@ fn cells(row: ReplicationRow) -> [String; 9] {
         row.volumes.join(", "),
         row.from,
         row.to.unwrap_or_else(|| "-".to_string()),
-        if_complete(since(held.at)),
-        if_complete(format_bytes(held.bytes)),
+        if_complete(since(stored.at)),
+        if_complete(format_bytes(stored.bytes)),
         if_complete(format!(
             "{}, {}",
-            since(held.oldest_at),
-            format_bytes(held.history_bytes)
+            since(stored.oldest_at),
+            format_bytes(stored.history_bytes)
         )),
-        if_complete(format!("{} ms", held.pause_ms)),
+        if_complete(format!("{} ms", stored.pause_ms)),
         if_complete(row.failover_s.map_or("by hand".to_string(), |wait| {
             format!("after {}", format_age(wait))
         })),
@@ -202,8 +202,9 @@ pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
         from: options.from,
     })
     .await?;
-    let (eligible, ineligible): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.standby.is_ok());
-    let Some(from) = eligible.first().map(|one| one.from.clone()) else {
+    let (eligible, ineligible): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|proposal| proposal.standby.is_ok());
+    let Some(from) = eligible.first().map(|proposal| proposal.from.clone()) else {
         bail!(
             "{}",
             ineligible
@@ -216,7 +217,7 @@ pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
     eligible
         .iter()
         .chain(&ineligible)
-        .for_each(|one| say!("{}", describe_failover(one)));
+        .for_each(|proposal| say!("{}", describe_failover(proposal)));
     say!(
         "Writes since the copy are missing there, and the copy's history ends. If {from} comes back, its data is kept under a new name."
     );
@@ -231,10 +232,10 @@ pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn describe_failover(one: &FailoverProposal) -> String {
-    let volumes = one.volumes.join(", ");
-    let from = &one.from;
-    match (&one.standby, one.services.join(", ")) {
+fn describe_failover(proposal: &FailoverProposal) -> String {
+    let volumes = proposal.volumes.join(", ");
+    let from = &proposal.from;
+    match (&proposal.standby, proposal.services.join(", ")) {
         (Err(reason), _) => format!("{volumes} cannot fail over from {from}: {reason}"),
         (Ok((to, at)), services) => {
             let starting = if services.is_empty() {

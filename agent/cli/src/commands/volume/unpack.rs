@@ -36,14 +36,17 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         .join("copy")
         .canonicalize()
         .context("find the copy")?;
-    let held = read_status(&location)?;
+    let stored = read_status(&location)?;
     let names = handshake.volumes.iter().map(|volume| volume.name.as_str());
     let volumes = names.clone().collect::<Vec<_>>().join(", ");
-    anyhow::ensure!(held.at != 0, "the first copy of {volumes} has never become whole");
+    anyhow::ensure!(
+        stored.at != 0,
+        "the first copy of {volumes} has never become whole"
+    );
     say!(
         "The copy has {volumes} from {} to {}.",
-        format_local_time(held.oldest_at),
-        format_local_time(held.at)
+        format_local_time(stored.oldest_at),
+        format_local_time(stored.at)
     );
     for marker in handshake.volumes.iter().map(|volume| &volume.marker) {
         say!(
@@ -65,7 +68,7 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
         dirs.push(dir);
     }
-    say_error!("unpacking {}", crate::commands::stats::format_bytes(held.bytes));
+    say_error!("unpacking {}", crate::commands::stats::format_bytes(stored.bytes));
     unpack(&location, at, dirs, Options::default()).await?;
     say!("The data is in {}.", target.display());
     Ok(())

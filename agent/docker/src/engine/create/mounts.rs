@@ -42,7 +42,7 @@ fn file_mount(path: &Path, target: &str) -> Mount {
 }
 
 fn mount(requested: &MountSpec, spec: &ContainerSpec, context: &NodeContext) -> Result<Mount, CreateError> {
-    check_engine(requested, context.api_minor)?;
+    check_api_version(requested, context.api_minor)?;
     let typ = match requested.kind() {
         MountKind::Bind => MountType::BIND,
         MountKind::Volume => MountType::VOLUME,
@@ -115,12 +115,14 @@ fn mismatched_options(mount: &MountSpec, kind: MountKind) -> Option<&'static str
         (MountKind::Volume, !is_empty(&mount.volume), "VolumeOptions"),
         (MountKind::Tmpfs, !is_empty(&mount.tmpfs), "TmpfsOptions"),
     ];
-    let foreign = options.iter().find(|(of, has, _)| *of != kind && *has);
+    let foreign = options
+        .iter()
+        .find(|(option_kind, has, _)| *option_kind != kind && *has);
     foreign.map(|(.., name)| *name)
 }
 
 /// Fails if the mount uses an option that the Engine's API version lacks. The versions are from moby api/docs/CHANGELOG.md.
-fn check_engine(requested: &MountSpec, have: usize) -> Result<(), CreateError> {
+fn check_api_version(requested: &MountSpec, have: usize) -> Result<(), CreateError> {
     let options = [
         (
             requested.bind.create_mountpoint,

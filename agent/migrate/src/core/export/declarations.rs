@@ -7,7 +7,9 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 use skep_model::{VNI_OPTION, predefined_name};
 
-use super::values::{Setting, identity, items, put, remaining, take, take_key, text, translate, unless_zero};
+use super::values::{
+    Setting, array_mut, identity, put, remaining, take, take_key, text, translate, unless_zero,
+};
 
 /// The label with the name of the stack that an object belongs to.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
@@ -81,7 +83,10 @@ impl<'a> Declarations<'a> {
         take_key(&mut rest["Labels"], STACK_LABEL);
         take_key(&mut rest["Options"], VNI_OPTION);
         let mut definition = translate(&mut rest, NETWORK);
-        let subnets = items(&mut rest, "/IPAM/Config").iter_mut().map(subnet).collect();
+        let subnets = array_mut(&mut rest, "/IPAM/Config")
+            .iter_mut()
+            .map(subnet)
+            .collect();
         put(&mut definition, "ipam/config", subnets);
         for pointer in NETWORK_STATE {
             take(&mut rest, pointer);

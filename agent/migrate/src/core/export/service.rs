@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::declarations::{Declarations, STACK_LABEL};
 use super::values::{
-    Setting, cpus, duration, identity, items, put, size, take, take_key, text, translate, unless_zero,
+    Setting, array_mut, cpus, duration, identity, put, size, take, take_key, text, translate, unless_zero,
 };
 
 /// The label in which the CLI records the image as written in the stack file.
@@ -150,7 +150,7 @@ pub fn write(key: &str, spec: &mut Value, declared: &mut Declarations) -> (Value
         "networks",
         networks(key, spec, declared, &mut notes),
     );
-    let ports = items(spec, "/EndpointSpec/Ports");
+    let ports = array_mut(spec, "/EndpointSpec/Ports");
     check_order(
         "ports",
         ports.iter().map(|port| port["PublishedPort"].as_u64()),
@@ -180,7 +180,7 @@ fn container(spec: &mut Value, declared: &mut Declarations, notes: &mut Vec<Stri
     let mut service = translate(spec, CONTAINER);
     put(&mut service, "environment", environment(spec, notes));
     put(&mut service, "ulimits", ulimits(spec, notes));
-    let mounts = items(spec, "/Mounts").iter_mut();
+    let mounts = array_mut(spec, "/Mounts").iter_mut();
     put(
         &mut service,
         "volumes",
@@ -189,7 +189,7 @@ fn container(spec: &mut Value, declared: &mut Declarations, notes: &mut Vec<Stri
     for (kind, section) in [("Secret", "secrets"), ("Config", "configs")] {
         let name = format!("/{kind}Name");
         let id = format!("/{kind}ID");
-        let references = items(spec, &format!("/{kind}s"));
+        let references = array_mut(spec, &format!("/{kind}s"));
         let names: Vec<Value> = references.iter_mut().map(|item| take(item, &name)).collect();
         check_order(section, names.iter().map(text), notes);
         let files = references.iter_mut().zip(&names).map(|(reference, name)| {
@@ -205,7 +205,7 @@ fn container(spec: &mut Value, declared: &mut Declarations, notes: &mut Vec<Stri
 
 fn environment(spec: &mut Value, notes: &mut Vec<String>) -> Value {
     let mut lines = take(spec, "/Env");
-    let lines: Vec<&str> = items(&mut lines, "").iter().map(text).collect();
+    let lines: Vec<&str> = array_mut(&mut lines, "").iter().map(text).collect();
     check_order("environment", lines.iter(), notes);
     let mut variables = Map::new();
     for line in lines {
@@ -224,7 +224,7 @@ fn environment(spec: &mut Value, notes: &mut Vec<String>) -> Value {
 
 fn ulimits(spec: &mut Value, notes: &mut Vec<String>) -> Value {
     let mut list = take(spec, "/Ulimits");
-    let list = &*items(&mut list, "");
+    let list = &*array_mut(&mut list, "");
     check_order("ulimits", list.iter().map(|limit| text(&limit["Name"])), notes);
     let entry = |limit: &Value| {
         let number = |key: &str| limit[key].as_i64().unwrap_or_default();
@@ -242,7 +242,7 @@ fn extra_hosts(mut lines: Value) -> Value {
         Some((address, names)) => json!(format!("{names}:{address}")),
         None => line.clone(),
     };
-    items(&mut lines, "").iter().map(convert).collect()
+    array_mut(&mut lines, "").iter().map(convert).collect()
 }
 
 fn mount(spec: &mut Value, declared: &mut Declarations) -> Value {
@@ -260,9 +260,9 @@ fn networks(key: &str, spec: &mut Value, declared: &mut Declarations, notes: &mu
     let current = take(spec, "/TaskTemplate/Networks");
     let deprecated = take(spec, "/Networks");
     let mut attachments = if current.is_null() { deprecated } else { current };
-    let mut written = json!({});
+    let mut exported = json!({});
     let mut names = Vec::new();
-    for attachment in items(&mut attachments, "") {
+    for attachment in array_mut(&mut attachments, "") {
         let (network, name) = declared.network(text(&attachment["Target"]));
         let mut aliases = attachment["Aliases"].as_array().cloned().unwrap_or_default();
         // The CLI appends the service's name, except on the predefined networks.
@@ -274,23 +274,23 @@ fn networks(key: &str, spec: &mut Value, declared: &mut Declarations, notes: &mu
         let mut options = json!({});
         put(&mut options, "aliases", Value::Array(aliases));
         put(&mut options, "driver_opts", take(attachment, "/DriverOpts"));
-        written[network] = options;
+        exported[network] = options;
         names.push(name);
     }
     if names.is_empty() {
         notes.push("a deployment adds the stack's default network, which replaces the tasks".into());
     }
     check_order("networks", names.iter(), notes);
-    written
+    exported
 }
 
 fn deploy(spec: &mut Value, notes: &mut Vec<String>) -> Value {
     let task = &mut spec["TaskTemplate"];
     let mut deploy = translate(task, TASK);
-    let preferences = translate_each(items(task, "/Placement/Preferences"), PREFERENCE);
+    let preferences = translate_each(array_mut(task, "/Placement/Preferences"), PREFERENCE);
     put(&mut deploy, "placement/preferences", preferences);
     let generic = translate_each(
-        items(task, "/Resources/Reservations/GenericResources"),
+        array_mut(task, "/Resources/Reservations/GenericResources"),
         GENERIC_RESOURCE,
     );
     put(&mut deploy, "resources/reservations/generic_resources", generic);
@@ -330,8 +330,8 @@ fn deploy(spec: &mut Value, notes: &mut Vec<String>) -> Value {
 
 /// Translates each item of a list, and omits the items that end up empty.
 fn translate_each(list: &mut [Value], settings: &[Setting]) -> Value {
-    let written = list.iter_mut().map(|item| translate(item, settings));
-    written.filter(|item| *item != json!({})).collect()
+    let translated = list.iter_mut().map(|item| translate(item, settings));
+    translated.filter(|item| *item != json!({})).collect()
 }
 
 /// Adds a note if the list is unsorted. `docker stack deploy` sorts some lists that `docker service update`

@@ -23,7 +23,7 @@ pub fn take_key(map: &mut Value, key: &str) -> Value {
 }
 
 /// Returns the items of the list at `pointer`, or an empty slice if there is no list.
-pub fn items<'a>(from: &'a mut Value, pointer: &str) -> &'a mut [Value] {
+pub fn array_mut<'a>(from: &'a mut Value, pointer: &str) -> &'a mut [Value] {
     let list = from.pointer_mut(pointer).and_then(Value::as_array_mut);
     list.map(Vec::as_mut_slice).unwrap_or_default()
 }

@@ -67,7 +67,7 @@ pub struct Filter {
     /// The clients that are routed through each interface. With equal routes, a client can belong to several
     /// interfaces.
     clients_by_interface: BTreeMap<String, AddressSet>,
-    own_addresses: BTreeMap<String, AddressSet>,
+    local_addresses: BTreeMap<String, AddressSet>,
     bridges: BTreeMap<String, AddressSet>,
     /// The address of the routing mesh on the gateway bridge.
     mesh: Option<AddressSet>,
@@ -87,7 +87,7 @@ impl Filter {
                 .map(|saved| rule::parse_chains(saved))
                 .collect(),
             clients_by_interface: BTreeMap::new(),
-            own_addresses: BTreeMap::new(),
+            local_addresses: BTreeMap::new(),
             bridges: BTreeMap::new(),
             mesh: destinations.find_map(parse_addresses),
         };
@@ -122,7 +122,7 @@ impl Filter {
                     _ if interface == "lo"
                         || interface.starts_with("veth")
                         || interface.starts_with("skep") => {}
-                    (true, _) => add(&mut self.own_addresses, interface, &network),
+                    (true, _) => add(&mut self.local_addresses, interface, &network),
                     (false, true) => add(&mut self.bridges, interface, &network),
                     (false, false) => by_length
                         .entry(Reverse(length))
@@ -173,26 +173,26 @@ impl Filter {
         let mut lenient = self.all.clone();
         let bridge = port.bridge.and_then(|bridge| self.bridges.get(bridge));
         let destination = self.mesh.as_ref().filter(|_| port.target.is_none()).or(bridge);
-        for (interface, behind) in &self.clients_by_interface {
+        for (interface, interface_clients) in &self.clients_by_interface {
             let packet = Packet {
                 protocol: port.protocol,
-                dialed_port: port.published,
+                original_port: port.published,
                 port: port.target.or(port.published),
-                dialed: self.own_addresses.get(interface).cloned().unwrap_or_default(),
+                original_destination: self.local_addresses.get(interface).cloned().unwrap_or_default(),
                 destination: destination.cloned().unwrap_or_default(),
                 from_interface: interface,
                 to_interface: port.bridge,
             };
             for chains in &self.tables {
-                for (is_strict, through) in [(true, &mut strict), (false, &mut lenient)] {
-                    let mut walk = Evaluator {
+                for (is_strict, allowed) in [(true, &mut strict), (false, &mut lenient)] {
+                    let mut evaluator = Evaluator {
                         chains,
                         packet: &packet,
                         is_strict,
                         ambiguous: &mut ambiguous,
                     };
-                    let passed = walk.evaluate_chain(CHAIN, &AddressSet::all(), MAX_JUMP_DEPTH);
-                    *through = through.difference(&behind.difference(&passed));
+                    let passed = evaluator.evaluate_chain(CHAIN, &AddressSet::all(), MAX_JUMP_DEPTH);
+                    *allowed = allowed.difference(&interface_clients.difference(&passed));
                 }
             }
         }
@@ -225,11 +225,11 @@ impl Evaluator<'_> {
     /// returns.
     fn evaluate_chain(&mut self, name: &str, after: &AddressSet, depth: usize) -> AddressSet {
         let chains = self.chains;
-        let mut through = after.clone();
+        let mut allowed = after.clone();
         // Each rule overrides the rules below it.
         for rule in chains.get(name).into_iter().flatten().rev() {
-            let (sources, mut fit) = rule.matches(self.packet);
-            if fit == RuleMatch::No || (fit == RuleMatch::Unusual && !self.is_strict) {
+            let (sources, mut match_result) = rule.matches(self.packet);
+            if match_result == RuleMatch::No || (match_result == RuleMatch::Unusual && !self.is_strict) {
                 continue;
             }
             let if_matched = match &rule.action {
@@ -237,13 +237,13 @@ impl Evaluator<'_> {
                 Action::Drop => AddressSet::default(),
                 Action::Return => after.clone(),
                 Action::Jump(to) if depth > 0 && chains.contains_key(to) => {
-                    self.evaluate_chain(to, &through, depth - 1)
+                    self.evaluate_chain(to, &allowed, depth - 1)
                 }
                 Action::Goto(to) if depth > 0 && chains.contains_key(to) => {
                     self.evaluate_chain(to, after, depth - 1)
                 }
                 Action::Jump(_) | Action::Goto(_) => {
-                    fit = fit.min(RuleMatch::Maybe);
+                    match_result = match_result.min(RuleMatch::Maybe);
                     if self.is_strict {
                         AddressSet::default()
                     } else {
@@ -251,23 +251,23 @@ impl Evaluator<'_> {
                     }
                 }
             };
-            let matched = through
+            let matched = allowed
                 .difference(&sources)
                 .union(&if_matched.intersection(&sources));
-            if fit == RuleMatch::Yes {
-                through = matched;
+            if match_result == RuleMatch::Yes {
+                allowed = matched;
                 continue;
             }
             let assumed = if self.is_strict {
-                through.intersection(&matched)
+                allowed.intersection(&matched)
             } else {
-                through.union(&matched)
+                allowed.union(&matched)
             };
-            if assumed != through {
+            if assumed != allowed {
                 self.ambiguous.insert(rule.text.clone());
             }
-            through = assumed;
+            allowed = assumed;
         }
-        through
+        allowed
     }
 }

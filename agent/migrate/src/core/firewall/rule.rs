@@ -33,10 +33,10 @@ pub struct Packet<'a> {
     /// `tcp`, `udp` or `sctp`.
     pub protocol: &'a str,
     /// The port that the client connected to. `None` stands for any port that no rule mentions.
-    pub dialed_port: Option<u16>,
+    pub original_port: Option<u16>,
     pub port: Option<u16>,
     /// The possible destination addresses before DNAT. The set is empty if they are unknown.
-    pub dialed: AddressSet,
+    pub original_destination: AddressSet,
     /// The possible destination addresses after DNAT. The set is empty if they are unknown.
     pub destination: AddressSet,
     pub from_interface: &'a str,
@@ -148,7 +148,7 @@ impl Rule {
     /// Returns the source addresses that the rule selects, and whether its other conditions match.
     pub fn matches(&self, packet: &Packet<'_>) -> (AddressSet, RuleMatch) {
         let mut sources = AddressSet::all();
-        let mut fit = RuleMatch::Yes;
+        let mut match_result = RuleMatch::Yes;
         for condition in &self.conditions {
             let value = condition.values.first().map_or("", String::as_str);
             let is_source = matches!(condition.option.as_str(), "-s" | "--src-range" | "--ctorigsrc");
@@ -158,11 +158,11 @@ impl Rule {
             ) {
                 (Some(named), false) => sources = sources.intersection(&named),
                 (Some(named), true) => sources = sources.difference(&named),
-                (None, false) => fit = fit.min(condition.evaluate(value, packet)),
-                (None, true) => fit = fit.min(condition.evaluate(value, packet).inverted()),
+                (None, false) => match_result = match_result.min(condition.evaluate(value, packet)),
+                (None, true) => match_result = match_result.min(condition.evaluate(value, packet).inverted()),
             }
         }
-        (sources, fit)
+        (sources, match_result)
     }
 }
 
@@ -183,9 +183,9 @@ impl Condition {
                 RuleMatch::from_bool(is_interface(value, name))
             }),
             "-d" | "--dst-range" | "--ctreplsrc" => covers(value, &packet.destination),
-            "--ctorigdst" => covers(value, &packet.dialed),
+            "--ctorigdst" => covers(value, &packet.original_destination),
             "--dport" | "--dports" | "--ctreplsrcport" => has_port(value, packet.port),
-            "--ctorigdstport" => has_port(value, packet.dialed_port),
+            "--ctorigdstport" => has_port(value, packet.original_port),
             // Clients choose their source ports from 1024 upwards.
             "--sport" | "--sports" | "--ctorigsrcport" if matches!(value, "1024:65535" | "0:65535") => {
                 RuleMatch::Yes
@@ -234,7 +234,7 @@ fn covers(text: &str, possible: &AddressSet) -> RuleMatch {
 }
 
 fn has_port(list: &str, port: Option<u16>) -> RuleMatch {
-    let fit = |range: &str| {
+    let match_range = |range: &str| {
         let (first, last) = range.split_once(':').unwrap_or((range, range));
         match (first.parse::<u16>(), last.parse::<u16>()) {
             (Ok(first), Ok(last)) => {
@@ -243,5 +243,5 @@ fn has_port(list: &str, port: Option<u16>) -> RuleMatch {
             _ => RuleMatch::Maybe,
         }
     };
-    list.split(',').map(fit).max().unwrap_or(RuleMatch::No)
+    list.split(',').map(match_range).max().unwrap_or(RuleMatch::No)
 }

@@ -9,7 +9,7 @@ use super::common::{annotations, meta, platform, resources};
 use crate::core::protobuf::Message;
 
 pub fn node(node: &mut Message) -> Node {
-    let (state, seen_at) = node.message(5, "Status", |status| {
+    let (state, status_address) = node.message(5, "Status", |status| {
         use NodeState::*;
         let parsed = (
             status.enumeration(1, &[Unknown, Down, Ready, Disconnected]),
@@ -30,7 +30,7 @@ pub fn node(node: &mut Message) -> Node {
         spec: node.message(3, "Spec", spec),
         description: node.optional(4, "Description", description),
         state,
-        address: advertised.map_or(seen_at, |address| address.ip().to_string()),
+        address: advertised.map_or(status_address, |address| address.ip().to_string()),
         manager_address: advertised.map(|address| address.to_string()).unwrap_or_default(),
         ..Node::default()
     };

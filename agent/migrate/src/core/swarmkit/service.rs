@@ -36,7 +36,7 @@ pub fn service(service: &mut Message) -> OldService {
         id: service.string(1),
         created_at: meta(service).created_at,
         spec: service.message(3, "Spec", spec),
-        previous_spec: previous.and_then(|(spec, remarks)| remarks.is_empty().then_some(spec)),
+        previous_spec: previous.and_then(|(spec, issues)| issues.is_empty().then_some(spec)),
         ports: service.message(4, "Endpoint", |endpoint| {
             let ports = endpoint.list(2, "Ports", port);
             endpoint.skip_rest();

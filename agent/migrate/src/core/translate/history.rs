@@ -188,12 +188,12 @@ fn tasks_by_slot<'a>(tasks: &'a [OldTask], service: &OldService) -> Vec<Vec<&'a 
 fn final_task<'a>(spec: &ServiceSpec, slot_tasks: &[&'a OldTask]) -> Option<&'a OldTask> {
     let condition = spec.task.restart.as_ref().map(RestartPolicy::condition);
     let newest = *slot_tasks.last()?;
-    let is_over = match (newest.status.state(), condition.unwrap_or(RestartCondition::Any)) {
+    let is_final = match (newest.status.state(), condition.unwrap_or(RestartCondition::Any)) {
         (TaskState::Complete, condition) => is_job(spec) || condition != RestartCondition::Any,
         (TaskState::Failed, condition) => condition == RestartCondition::None,
         _ => false,
     };
-    is_over.then_some(newest)
+    is_final.then_some(newest)
 }
 
 /// Returns the slot's task whose node has the newest data: the running task, or else the last one that ran.

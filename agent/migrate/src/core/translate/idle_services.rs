@@ -29,8 +29,8 @@ impl Builder<'_> {
         for slot in 1.. {
             let volumes = volumes(service, slot);
             let has_volume = |node: &Node| {
-                let known = self.options.volumes.get(&node.id)?;
-                Some(volumes.iter().any(|volume| known.contains(volume)))
+                let node_volumes = self.options.volumes.get(&node.id)?;
+                Some(volumes.iter().any(|volume| node_volumes.contains(volume)))
             };
             // Slot 1 is assumed to exist. A higher slot counts only if a host lists one of its volumes.
             let may_have =

@@ -111,11 +111,11 @@ pub fn with_allocated_ports(spec: &ServiceSpec, allocated: &[PortConfig]) -> Ser
     let mut chosen = allocated.to_vec();
     chosen.retain(|port| !endpoint.ports.contains(port));
     for port in &mut endpoint.ports {
-        let is_for = |known: &PortConfig| {
+        let is_for = |candidate: &PortConfig| {
             *port
                 == PortConfig {
                     published_port: 0,
-                    ..known.clone()
+                    ..candidate.clone()
                 }
         };
         if let Some(at) = chosen.iter().position(is_for) {

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use skep_model::*;
 use skep_orchestrator::placement::stays_with_data;
-use skep_orchestrator::state::{ClusterState, has_ended, is_job, is_wanted, mode_of, node_name, replicas_of};
+use skep_orchestrator::state::{
+    ClusterState, has_ended, is_job, mode_of, node_name, replicas_of, should_run,
+};
 use skep_orchestrator::{constraint, cron, floating_ip, imported_services};
 
 use super::normalized::{Dependency, NormalizedState};
@@ -71,7 +73,7 @@ impl DesiredState {
     fn classify(&mut self, skep: &ClusterState, service: &Service) {
         let spec = &service.spec;
         let tasks = || skep.tasks.values().filter(|task| task.service_id == service.id);
-        let is_live = tasks().any(|task| is_wanted(task) && !has_ended(task));
+        let is_live = tasks().any(|task| should_run(task) && !has_ended(task));
         let condition = spec.task.restart.as_ref().map(RestartPolicy::condition);
         let may_end = is_job(spec) || condition.is_some_and(|own| own != RestartCondition::Any);
         let name = spec.name.clone();
@@ -139,10 +141,10 @@ impl DesiredState {
             .flat_map(subnets)
             .collect();
         for (name, network) in &mut self.objects.networks {
-            let is_taken = |own: &IpNet| {
+            let is_taken = |net: &IpNet| {
                 taken
                     .iter()
-                    .any(|other| other.contains(own) || own.contains(other))
+                    .any(|other| other.contains(net) || net.contains(other))
             };
             if let Some(subnet) = subnets(network).into_iter().find(is_taken) {
                 let text =
@@ -157,9 +159,9 @@ impl DesiredState {
 /// Returns Docker's node for the same host. A host that has rejoined has a new id, so the name is tried as
 /// well.
 pub fn docker_node<'a>(docker: &'a OldSwarm, node: &Node) -> Option<&'a Node> {
-    let same = docker.nodes.iter().find(|own| own.id == node.id);
+    let same = docker.nodes.iter().find(|candidate| candidate.id == node.id);
     let named = node_named(docker, node_name(node));
-    let is_up = |own: &&Node| own.state() != NodeState::Down;
+    let is_up = |candidate: &&Node| candidate.state() != NodeState::Down;
     same.filter(is_up).or(named.filter(is_up)).or(same).or(named)
 }
 
@@ -168,11 +170,11 @@ fn map_node_ids(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) 
         .task
         .placement
         .iter_mut()
-        .flat_map(|own| &mut own.constraints);
+        .flat_map(|mapped| &mut mapped.constraints);
     for text in constraints.filter(|text| text.trim_start().starts_with("node.id")) {
         let named = skep.nodes.values().find(|node| text.contains(&node.id));
-        if let Some((node, own)) = named.and_then(|node| Some((node, docker_node(docker, node)?))) {
-            *text = text.replace(&node.id, &own.id);
+        if let Some((node, mapped)) = named.and_then(|node| Some((node, docker_node(docker, node)?))) {
+            *text = text.replace(&node.id, &mapped.id);
         }
     }
 }
@@ -190,15 +192,15 @@ fn pin_to_data(
         return;
     }
     let tasks = || skep.tasks.values().filter(|task| task.service_id == service.id);
-    let any_is_wanted = tasks().any(|task| is_wanted(task));
+    let any_is_wanted = tasks().any(|task| should_run(task));
     let nodes = tasks()
-        .filter(|task| is_wanted(task) || !any_is_wanted)
+        .filter(|task| should_run(task) || !any_is_wanted)
         .filter_map(|task| {
             let has_run = task.ran_at != 0;
-            let known = skep
+            let data_node = skep
                 .nodes
                 .get(if has_run { &task.node_id } else { &task.volume_node });
-            known.or_else(|| skep.nodes.get(imported_services::pinned_node(skep, task)?))
+            data_node.or_else(|| skep.nodes.get(imported_services::pinned_node(skep, task)?))
         });
     let with_data: BTreeSet<&str> = nodes.map(|node| node_name(node)).collect();
     // The constraints are checked against the labels that the nodes will have.
@@ -207,10 +209,14 @@ fn pin_to_data(
         .task
         .placement
         .as_ref()
-        .map_or(&[][..], |own| &own.constraints);
-    let is_known = |own: &&Node| skep.nodes.values().any(|node| node_name(node) == node_name(own));
+        .map_or(&[][..], |other| &other.constraints);
+    let is_known = |other: &&Node| {
+        skep.nodes
+            .values()
+            .any(|node| node_name(node) == node_name(other))
+    };
     let all = skep.nodes.values().map(AsRef::as_ref);
-    let all = all.chain(docker.nodes.iter().filter(|own| !is_known(own)));
+    let all = all.chain(docker.nodes.iter().filter(|other| !is_known(other)));
     let fitting = all.filter(|node| constraint::first_unmet(constraints, node).is_none());
     let others: BTreeSet<&str> = fitting
         .map(node_name)

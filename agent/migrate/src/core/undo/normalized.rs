@@ -39,23 +39,25 @@ impl Dependency {
 
 impl NormalizedState {
     pub fn from_state(state: &ClusterState) -> NormalizedState {
-        let mut named = NormalizedState::default();
-        for own in state.services.values() {
-            named
+        let mut normalized = NormalizedState::default();
+        for object in state.services.values() {
+            normalized
                 .services
-                .insert(own.spec.name.clone(), normalize_service(state, own));
+                .insert(object.spec.name.clone(), normalize_service(state, object));
         }
-        for own in state.networks.values() {
-            named
+        for object in state.networks.values() {
+            normalized
                 .networks
-                .insert(own.spec.name.clone(), normalize_network(own));
+                .insert(object.spec.name.clone(), normalize_network(object));
         }
         for kind in [PayloadKind::Secret, PayloadKind::Config] {
             for Payload { spec, .. } in state.payloads(kind).values().map(AsRef::as_ref) {
-                named.payloads.insert((kind, spec.name.clone()), spec.clone());
+                normalized
+                    .payloads
+                    .insert((kind, spec.name.clone()), spec.clone());
             }
         }
-        named
+        normalized
     }
 
     /// Returns the objects that the service uses. A port in the routing mesh counts as a use of the ingress
@@ -63,11 +65,15 @@ impl NormalizedState {
     pub fn dependencies(&self, spec: &ServiceSpec) -> BTreeSet<Dependency> {
         let networks = spec.task.networks.iter().map(|attachment| &attachment.target);
         let ingress = self.networks.iter().filter(|(_, network)| {
-            network.spec.ingress && spec.endpoint.as_ref().is_some_and(|own| uses_ingress(&own.ports))
+            network.spec.ingress
+                && spec
+                    .endpoint
+                    .as_ref()
+                    .is_some_and(|value| uses_ingress(&value.ports))
         });
         let networks = networks.chain(ingress.map(|(name, _)| name));
-        let payloads =
-            references(&spec.task.container).map(|(kind, own)| Dependency::Payload(kind, own.name.clone()));
+        let payloads = references(&spec.task.container)
+            .map(|(kind, value)| Dependency::Payload(kind, value.name.clone()));
         networks
             .cloned()
             .map(Dependency::Network)
@@ -88,7 +94,7 @@ fn normalize_service(state: &ClusterState, service: &Service) -> ServiceSpec {
         let stored = state
             .networks
             .get(&attachment.target)
-            .map(|own| own.spec.name.as_str());
+            .map(|network| network.spec.name.as_str());
         if let Some(name) = stored.or(predefined_name(&attachment.target)) {
             attachment.target = name.to_string();
         }
@@ -128,7 +134,7 @@ fn normalize_network(network: &Network) -> Network {
 /// Whether two networks are equivalent. Networks are immutable, so equal ids are enough. Otherwise the
 /// comparison allows for two things: Docker allocates subnets to a network that specifies none, and it
 /// forgets reserved addresses.
-pub fn is_same_network(wanted: &Network, existing: &Network) -> bool {
+pub fn is_same_network(desired: &Network, existing: &Network) -> bool {
     let settings = |network: &Network| NetworkSpec {
         ipam: None,
         ..network.spec.clone()
@@ -140,16 +146,16 @@ pub fn is_same_network(wanted: &Network, existing: &Network) -> bool {
         };
         network.spec.subnets().iter().map(without_reserved).collect()
     };
-    let has_subnets = wanted.spec.is_node_local() || subnets(wanted).is_subset(&subnets(existing));
-    wanted.id == existing.id || (settings(wanted) == settings(existing) && has_subnets)
+    let has_subnets = desired.spec.is_node_local() || subnets(desired).is_subset(&subnets(existing));
+    desired.id == existing.id || (settings(desired) == settings(existing) && has_subnets)
 }
 
 /// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is compared only if the desired spec has one.
-pub fn comparable(spec: &ServiceSpec, wanted: &ServiceSpec) -> ServiceSpec {
+pub fn comparable(spec: &ServiceSpec, desired: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     defaults::insert(&mut spec);
     spec.endpoint.get_or_insert_default();
-    if wanted.task.container.registry_auth.is_none() {
+    if desired.task.container.registry_auth.is_none() {
         spec.task.container.registry_auth = None;
     }
     spec
@@ -159,7 +165,7 @@ pub fn comparable(spec: &ServiceSpec, wanted: &ServiceSpec) -> ServiceSpec {
 pub fn with_hold_constraint(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     let constraints = &mut spec.task.placement.get_or_insert_default().constraints;
-    if !constraints.iter().any(|own| own == HOLD_CONSTRAINT) {
+    if !constraints.iter().any(|constraint| constraint == HOLD_CONSTRAINT) {
         constraints.push(HOLD_CONSTRAINT.to_string());
     }
     spec

@@ -38,15 +38,18 @@ pub fn is_internal_secret_or_config(spec: &PayloadSpec) -> bool {
 pub fn add_notes(
     skep: &ClusterState,
     docker: &OldSwarm,
-    wanted: &NormalizedState,
+    desired: &NormalizedState,
     scope: &Scope,
     notes: &mut Notes,
 ) {
     let limits = allow_list::AllowLists::from_state(skep);
     let oldest = docker.nodes.iter().filter_map(engine_version).min();
-    for (name, spec) in &wanted.services {
+    for (name, spec) in &desired.services {
         let mut lose = |kind: Loss, text: String| notes.add_loss(kind, format!("service {name}: {text}"));
-        let has_ports = spec.endpoint.as_ref().is_some_and(|own| !own.ports.is_empty());
+        let has_ports = spec
+            .endpoint
+            .as_ref()
+            .is_some_and(|endpoint| !endpoint.ports.is_empty());
         if has_ports && !limits.for_labels(&spec.labels).is_empty() {
             lose(
                 Loss::Protection,
@@ -83,12 +86,12 @@ pub fn add_notes(
         }
     }
     if let Some(cluster) = skep.cluster.as_ref().filter(|_| scope.settings) {
-        note_objects(skep, wanted, notes);
+        note_objects(skep, desired, notes);
         note_settings(cluster, &docker.cluster, notes);
     }
 }
 
-fn note_objects(skep: &ClusterState, wanted: &NormalizedState, notes: &mut Notes) {
+fn note_objects(skep: &ClusterState, desired: &NormalizedState, notes: &mut Notes) {
     if gateway::gateway(skep).is_some() {
         notes.add_loss(
             Loss::Features,
@@ -114,21 +117,21 @@ fn note_objects(skep: &ClusterState, wanted: &NormalizedState, notes: &mut Notes
             network.map_or("", |network| network.spec.name.as_str()),
         ));
     }
-    let mut own: Vec<&str> = Vec::new();
+    let mut internal: Vec<&str> = Vec::new();
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let specs = skep.payloads(kind).values().map(|payload| &payload.spec);
         let stays = |spec: &&PayloadSpec| {
-            is_internal_secret_or_config(spec) && !wanted.payloads.contains_key(&(kind, spec.name.clone()))
+            is_internal_secret_or_config(spec) && !desired.payloads.contains_key(&(kind, spec.name.clone()))
         };
-        own.extend(specs.filter(stays).map(|spec| spec.name.as_str()));
+        internal.extend(specs.filter(stays).map(|spec| spec.name.as_str()));
     }
-    if !own.is_empty() {
-        own.sort_unstable();
+    if !internal.is_empty() {
+        internal.sort_unstable();
         notes.add_loss(
             Loss::Objects,
             format!(
                 "Skep's own secrets and configs, for backups, alerts, certificates or the dashboard: {}",
-                own.join(", ")
+                internal.join(", ")
             ),
         );
     }
@@ -153,7 +156,7 @@ fn note_settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
             Loss::Protection,
             "autolock: run `docker swarm update --autolock=true` afterwards, and keep the new key",
         ),
-        (own, old) if own != old => notes
+        (current, old) if current != old => notes
             .differences
             .push("the unlock key is the one from before the move".to_string()),
         _ => {}
@@ -176,16 +179,22 @@ fn engine_version(node: &Node) -> Option<u32> {
 fn newer_options(task: &TaskSpec) -> impl Iterator<Item = (&'static str, u32)> {
     let container = &task.container;
     let security = container.privileges.as_ref();
-    let security =
-        security.is_some_and(|own| own.no_new_privileges || own.seccomp.is_some() || own.app_armor.is_some());
+    let security = security
+        .is_some_and(|value| value.no_new_privileges || value.seccomp.is_some() || value.app_armor.is_some());
     let start_interval = container
         .healthcheck
         .as_ref()
-        .is_some_and(|own| own.start_interval != 0);
-    let subpath = container.mounts.iter().any(|own| !own.volume.subpath.is_empty());
-    let tmpfs = container.mounts.iter().any(|own| !own.tmpfs.options.is_empty());
+        .is_some_and(|value| value.start_interval != 0);
+    let subpath = container
+        .mounts
+        .iter()
+        .any(|value| !value.volume.subpath.is_empty());
+    let tmpfs = container
+        .mounts
+        .iter()
+        .any(|value| !value.tmpfs.options.is_empty());
     let swap = task.resources.as_ref();
-    let swap = swap.is_some_and(|own| own.swap.is_some() || own.memory_swappiness.is_some());
+    let swap = swap.is_some_and(|value| value.swap.is_some() || value.memory_swappiness.is_some());
     let all = [
         (security, "seccomp, AppArmor and no-new-privileges", 25),
         (start_interval, "the start interval of health checks", 25),

@@ -67,8 +67,8 @@ impl HostConnection {
     ///
     /// # Errors
     /// [`ConnectionLost`], or the host's own error.
-    pub async fn call<T: DeserializeOwned>(&self, order: &HostRequest) -> anyhow::Result<T> {
-        let line = serde_json::to_string(order)? + "\n";
+    pub async fn call<T: DeserializeOwned>(&self, request: &HostRequest) -> anyhow::Result<T> {
+        let line = serde_json::to_string(request)? + "\n";
         let response = timeout(REQUEST_TIMEOUT, self.exchange(&line))
             .await
             .ok()

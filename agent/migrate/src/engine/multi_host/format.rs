@@ -28,15 +28,15 @@ pub fn plan(
     measured: &Measurements,
     until: Option<&str>,
 ) -> String {
-    let sides = observed.sides(&migrator.record);
+    let sides = observed.migration_state(&migrator.record);
     let state = &observed.docker.backup.state;
     let mut steps = sides.steps(until);
     let is_last = |step: &Step| matches!(step, Step::Switch { hosts, .. } if until.is_some_and(|id| hosts.contains(id)));
     steps.truncate(steps.iter().position(is_last).map_or(usize::MAX, |at| at + 1));
-    let numbered = steps.iter().zip(1..).map(|(one, number)| {
+    let numbered = steps.iter().zip(1..).map(|(current, number)| {
         format!(
             "{number}. {}",
-            step(&sides, one, Some(measured)).replace('\n', "\n   ")
+            step(&sides, current, Some(measured)).replace('\n', "\n   ")
         )
     });
     let both = in_both_swarms(state);
@@ -55,7 +55,7 @@ pub fn plan(
     );
     let first = steps.first().filter(|_| migrator.record.moved.is_empty());
     if let Some(Step::Switch { hosts, .. }) = first
-        && !migrator.record.hosts_of(hosts).any(Host::is_manager)
+        && !migrator.record.hosts_by_id(hosts).any(Host::is_manager)
     {
         let names = sides.names(hosts);
         meanwhile.push(format!(
@@ -114,7 +114,7 @@ fn estimate_pause(sides: &MigrationState, hosts: &Ids, group: &Group, measured: 
     let specs: Vec<&ServiceSpec> = sides.services(group).map(|service| &service.spec).collect();
     let mut all = HostMeasurements::default();
     for (id, host) in measured {
-        let is_own = |container: &Container| {
+        let is_in_group = |container: &Container| {
             specs
                 .iter()
                 .any(|spec| container.service.as_ref() == Some(&spec.name))
@@ -122,7 +122,7 @@ fn estimate_pause(sides: &MigrationState, hosts: &Ids, group: &Group, measured: 
         let counted = host
             .containers
             .iter()
-            .filter(|container| hosts.contains(id) || is_own(container));
+            .filter(|container| hosts.contains(id) || is_in_group(container));
         all.containers.extend(counted.cloned());
         all.cpus = all.cpus.max(host.cpus);
         all.has_start_interval |= host.has_start_interval;
@@ -134,7 +134,7 @@ fn estimate_pause(sides: &MigrationState, hosts: &Ids, group: &Group, measured: 
 }
 
 pub fn phase(record: &MigrationRecord) -> String {
-    let names = |ids: &Ids| Vec::from_iter(record.hosts_of(ids).map(|host| host.name.as_str())).join(", ");
+    let names = |ids: &Ids| Vec::from_iter(record.hosts_by_id(ids).map(|host| host.name.as_str())).join(", ");
     let count = format!(
         "{} of {} hosts have moved to Skep.",
         record.moved.len(),
@@ -162,12 +162,12 @@ pub fn phase(record: &MigrationRecord) -> String {
 /// unfinished step.
 pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &ClusterState) -> String {
     let host = |host: &Host| {
-        let facts = &observed.facts[&host.id];
+        let facts = &observed.statuses[&host.id];
         let role = if facts.is_manager { "manager" } else { "worker" };
-        let role = if facts.trouble.is_empty() {
+        let role = if facts.error_state.is_empty() {
             role
         } else {
-            facts.trouble.as_str()
+            facts.error_state.as_str()
         };
         match facts.swarm {
             Some(Swarm::Docker) => format!("{}: Docker Swarm, {role}", host.name),
@@ -187,7 +187,7 @@ pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &Cl
     let mut missing: Vec<String> = skep
         .services
         .keys()
-        .filter_map(|id| not_running(skep, id, &record.places))
+        .filter_map(|id| not_running(skep, id, &record.service_nodes))
         .collect();
     if let Phase::Switching { services, .. } = &record.phase {
         let between = services

@@ -30,7 +30,7 @@ use crate::core::steps::MigrationState;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{Translation, node_named};
 use crate::engine::common::{SwarmReader, is_in_docker_swarm};
-use crate::engine::holds::images_of;
+use crate::engine::holds::service_images;
 use crate::engine::in_place::saved_swarm_dir;
 use crate::engine::retry::retry;
 
@@ -55,7 +55,7 @@ pub struct Migrator {
 /// The state of all hosts and of both swarms, as read in one round.
 pub struct ObservedState {
     /// The status of each host, by node id.
-    pub facts: BTreeMap<String, HostStatus>,
+    pub statuses: BTreeMap<String, HostStatus>,
     pub old: OldSwarm,
     /// The old swarm's objects, as Skep would store them.
     pub docker: Translation,
@@ -66,16 +66,19 @@ pub struct ObservedState {
 impl ObservedState {
     /// The node id of a working manager of Skep's swarm.
     pub fn manager(&self) -> Option<&String> {
-        manager(&self.facts)
+        manager(&self.statuses)
     }
 
     pub fn hosts_in(&self, swarm: Swarm) -> Ids {
-        let hosts = self.facts.iter().filter(|(_, facts)| facts.swarm == Some(swarm));
+        let hosts = self
+            .statuses
+            .iter()
+            .filter(|(_, facts)| facts.swarm == Some(swarm));
         hosts.map(|(id, _)| id.clone()).collect()
     }
 
     /// Returns the input for planning the next steps.
-    pub fn sides(&self, record: &MigrationRecord) -> MigrationState<'_> {
+    pub fn migration_state(&self, record: &MigrationRecord) -> MigrationState<'_> {
         let node = |host: &Host| {
             let mut node: Node = node_named(&self.old, &host.id)?.clone();
             (node.spec.role, node.spec.availability) = (host.spec.role, host.spec.availability);
@@ -87,7 +90,7 @@ impl ObservedState {
             nodes: record.hosts.iter().filter_map(node).collect(),
             migrated: record.moved.clone(),
             imported: self.skep.services.keys().cloned().collect(),
-            last_node: record.own.clone(),
+            last_node: record.local_id.clone(),
         }
     }
 }
@@ -108,7 +111,7 @@ impl Migrator {
     ) -> anyhow::Result<Migrator> {
         let mut connections = BTreeMap::new();
         for host in &record.hosts {
-            let ssh = (host.id != record.own).then_some(record.ssh.as_str());
+            let ssh = (host.id != record.local_id).then_some(record.ssh.as_str());
             connections.insert(host.id.clone(), HostConnection::open(host, ssh).await?);
         }
         Ok(Migrator {
@@ -160,18 +163,18 @@ impl Migrator {
 
     /// Protects the volumes and the images of the services in `state` on all hosts. Every host needs the protection, because a service stops on all hosts at once.
     pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<String, Inventory>> {
-        let images = images_of(state);
+        let images = service_images(state);
         self.inventories(|_| HostRequest::Hold(images.clone())).await
     }
 
     /// Records which host has which named volumes, for later translations.
     pub fn set_volumes(&mut self, inventories: BTreeMap<String, Inventory>) {
-        let mut choices = self.record.choices.clone();
+        let mut choices = self.record.inputs.clone();
         for (id, mut inventory) in inventories {
             inventory.local_volumes.retain(|volume| !is_anonymous(volume));
             choices.volumes.insert(id, inventory.local_volumes);
         }
-        self.record.choices = self.reader.follow(choices);
+        self.record.inputs = self.reader.follow(choices);
     }
 
     pub async fn release(&self) -> anyhow::Result<()> {
@@ -180,7 +183,7 @@ impl Migrator {
             .map(drop)
     }
 
-    pub async fn facts(&self) -> anyhow::Result<BTreeMap<String, HostStatus>> {
+    pub async fn fetch_statuses(&self) -> anyhow::Result<BTreeMap<String, HostStatus>> {
         let all: Vec<HostStatus> = self.call_all(&self.record.hosts, |_| HostRequest::Status).await?;
         for (host, facts) in self.record.hosts.iter().zip(&all) {
             ensure!(
@@ -209,7 +212,7 @@ impl Migrator {
     }
 
     pub async fn observe(&mut self) -> anyhow::Result<ObservedState> {
-        let facts = self.facts().await?;
+        let facts = self.fetch_statuses().await?;
         let skep = match manager(&facts) {
             Some(id) => {
                 let state: String = self.connection(id).call(&HostRequest::State).await?;
@@ -218,13 +221,13 @@ impl Migrator {
             None => {
                 let mut hosts = self.record.hosts.iter();
                 let in_skep = hosts.find(|host| {
-                    facts[&host.id].swarm == Some(Swarm::Skep) && !facts[&host.id].trouble.is_empty()
+                    facts[&host.id].swarm == Some(Swarm::Skep) && !facts[&host.id].error_state.is_empty()
                 });
                 if let Some(host) = in_skep {
                     bail!(
                         "no manager of Skep's swarm answers. {} is {}",
                         host.name,
-                        facts[&host.id].trouble
+                        facts[&host.id].error_state
                     );
                 }
                 ensure!(
@@ -235,15 +238,21 @@ impl Migrator {
             }
         };
         let old = self.read_old()?;
-        let mut docker = self.reader.translate(&old, node_named(&old, &self.record.own))?;
+        let mut docker = self
+            .reader
+            .translate(&old, node_named(&old, &self.record.local_id))?;
         // A finished job counts as migrated, although the old swarm keeps it for an undo.
         let services = &mut docker.backup.state.services;
         services.retain(|id, service| !(is_job(&service.spec) && skep.services.contains_key(id)));
         for (id, placements) in serving::service_nodes_in_docker(&old) {
-            self.record.places.entry(id).or_default().extend(placements);
+            self.record
+                .service_nodes
+                .entry(id)
+                .or_default()
+                .extend(placements);
         }
         Ok(ObservedState {
-            facts,
+            statuses: facts,
             old,
             docker,
             skep,
@@ -275,17 +284,17 @@ impl Migrator {
     /// Reads `DOCKER-USER` again on the hosts that are still in Docker Swarm. If a host has lost all rules,
     /// for example in a reboot, its earlier rules are kept.
     pub async fn read_firewalls(&mut self) -> anyhow::Result<()> {
-        let mut choices = self.record.choices.clone();
+        let mut choices = self.record.inputs.clone();
         let switching = self.record.switching();
-        for (host, known) in self.record.hosts.iter().zip(&mut choices.firewalls) {
+        for (host, saved) in self.record.hosts.iter().zip(&mut choices.firewalls) {
             if !self.record.moved.contains(&host.id) && !switching.contains(&host.id) {
-                let now: HostRules = self.connection(&host.id).call(&HostRequest::Firewall).await?;
-                if firewall::has_rules(&now) {
-                    *known = now;
+                let current: HostRules = self.connection(&host.id).call(&HostRequest::Firewall).await?;
+                if firewall::has_rules(&current) {
+                    *saved = current;
                 }
             }
         }
-        self.record.choices = self.reader.follow(choices);
+        self.record.inputs = self.reader.follow(choices);
         self.record.store(&self.swarm_dir)
     }
 
@@ -315,8 +324,8 @@ impl Migrator {
             service_nodes: serving::service_nodes_in_skep(&observed.skep),
         };
         let table = ForwardingTable {
-            steered_from: self.record.own_host()?.name.clone(),
-            ..serving::forwarding_table(&addresses, &docker, &skep, &self.record.places)
+            steered_from: self.record.local_host()?.name.clone(),
+            ..serving::forwarding_table(&addresses, &docker, &skep, &self.record.service_nodes)
         };
         if self.table.as_ref() == Some(&table) {
             return Ok(());

@@ -93,7 +93,7 @@ pub struct HostStatus {
     /// `None` if the host is in neither swarm.
     pub swarm: Option<Swarm>,
     /// Empty if the node works. Otherwise its state, such as `pending` or `locked`.
-    pub trouble: String,
+    pub error_state: String,
     pub node_id: String,
     pub is_manager: bool,
     /// The host is in Docker Swarm, and would start as a manager of that swarm.
@@ -104,6 +104,6 @@ pub struct HostStatus {
 
 impl HostStatus {
     pub fn is_active_in(&self, swarm: Swarm) -> bool {
-        self.swarm == Some(swarm) && self.trouble.is_empty()
+        self.swarm == Some(swarm) && self.error_state.is_empty()
     }
 }

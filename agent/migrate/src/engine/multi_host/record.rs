@@ -23,16 +23,16 @@ pub type Ids = BTreeSet<String>;
 pub struct MigrationRecord {
     pub hosts: Vec<Host>,
     /// The node id of this host.
-    pub own: String,
+    pub local_id: String,
     /// The command that reaches another host.
     pub ssh: String,
-    pub choices: TranslationInputs,
+    pub inputs: TranslationInputs,
     /// The object counts of the old swarm when the migration began.
     pub before: Counts,
     /// The tasks that must run at the end. Empty once they do.
     pub baseline: Baseline,
     /// Where the services have run in Docker Swarm during the migration.
-    pub places: ServiceNodes,
+    pub service_nodes: ServiceNodes,
     /// The nodes whose steps are done.
     pub moved: Ids,
     pub phase: Phase,
@@ -96,12 +96,12 @@ impl MigrationRecord {
         self.phase == Phase::Done
     }
 
-    pub fn own_host(&self) -> anyhow::Result<&Host> {
-        let own = self.hosts.iter().find(|host| host.id == self.own);
-        own.context("this host is no node of its swarm")
+    pub fn local_host(&self) -> anyhow::Result<&Host> {
+        let local = self.hosts.iter().find(|host| host.id == self.local_id);
+        local.context("this host is no node of its swarm")
     }
 
-    pub fn hosts_of<'a>(&'a self, ids: &'a Ids) -> impl Iterator<Item = &'a Host> {
+    pub fn hosts_by_id<'a>(&'a self, ids: &'a Ids) -> impl Iterator<Item = &'a Host> {
         self.hosts.iter().filter(|host| ids.contains(&host.id))
     }
 

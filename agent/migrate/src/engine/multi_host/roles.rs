@@ -55,9 +55,10 @@ impl Migrator {
 
     /// Makes this host the only voter of the Docker swarm. Fails unless every majority includes this host, so that no committed write is lost.
     async fn force_new_cluster(&self) -> anyhow::Result<()> {
-        let facts = self.facts().await?;
-        let own = self.record.own_host()?;
-        let may_vote = |(id, facts): &(&String, &HostStatus)| **id != own.id && facts.has_manager_certificate;
+        let facts = self.fetch_statuses().await?;
+        let local = self.record.local_host()?;
+        let may_vote =
+            |(id, facts): &(&String, &HostStatus)| **id != local.id && facts.has_manager_certificate;
         ensure!(
             facts.iter().filter(may_vote).count() <= 1,
             "the Docker swarm has no majority: look at `journalctl --unit docker` on its managers"
@@ -74,10 +75,12 @@ impl Migrator {
         );
         say!(
             "  the Docker swarm has lost its majority: forcing a new cluster on {}",
-            own.name
+            local.name
         );
-        let order = HostRequest::ForceNewCluster { address: own.address };
-        self.connection(&own.id).call(&order).await
+        let request = HostRequest::ForceNewCluster {
+            address: local.address,
+        };
+        self.connection(&local.id).call(&request).await
     }
 }
 
@@ -93,7 +96,7 @@ async fn retry_with_quorum(
             return Ok(());
         };
         let text = format!("{error:#}");
-        if !NO_QUORUM_ERRORS.iter().any(|words| text.contains(words)) {
+        if !NO_QUORUM_ERRORS.iter().any(|message| text.contains(message)) {
             since = None;
         } else if since.get_or_insert_with(Instant::now).elapsed() >= ELECTION_TIMEOUT {
             regain().await.context(text)?;

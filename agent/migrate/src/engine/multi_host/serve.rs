@@ -30,7 +30,7 @@ use super::protocol::{HostRequest, HostStatus, Method, RESPONSE_PREFIX, Swarm, V
 use crate::engine::common::{docker_swarm_dir, host_rules, is_in_docker_swarm, start_in_skep};
 use crate::engine::engine_api::EngineApi;
 use crate::engine::in_place::{
-    agent_info, rename, saved_swarm_dir, start_docker, start_plain_containers, stop_docker,
+    agent_info, rename, saved_swarm_dir, start_docker, start_standalone_containers, stop_docker,
 };
 use crate::engine::undo::restore_swarm_dir;
 use crate::engine::write_back::skep_state;
@@ -75,8 +75,8 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
         }
         HostRequest::Inventory => return Ok(json!(inventory::read().await?)),
         HostRequest::Hold(images) => return Ok(json!(holds::acquire(&images).await?)),
-        HostRequest::Pass { table, own } => {
-            return Ok(json!(crate::port_forwarding::set(&table, own).await?));
+        HostRequest::Pass { table, own: options } => {
+            return Ok(json!(crate::port_forwarding::set(&table, options).await?));
         }
         HostRequest::Api {
             to,
@@ -102,9 +102,9 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
             }
         }
         HostRequest::ForceNewCluster { address } => {
-            let own = addresses(swarm_dir, address)?;
+            let options = addresses(swarm_dir, address)?;
             let request = json!({
-                "ListenAddr": own.listen, "AdvertiseAddr": own.advertise, "DataPathAddr": own.data_path, "ForceNewCluster": true,
+                "ListenAddr": options.listen, "AdvertiseAddr": options.advertise, "DataPathAddr": options.data_path, "ForceNewCluster": true,
             });
             EngineApi(&engine_socket(None))
                 .post("/swarm/init", &request, None)
@@ -128,9 +128,9 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
             manager,
             address,
         } => {
-            let own = addresses(&saved_swarm_dir(swarm_dir), address)?;
+            let options = addresses(&saved_swarm_dir(swarm_dir), address)?;
             let request = json!({
-                "ListenAddr": own.listen, "AdvertiseAddr": own.advertise, "DataPathAddr": own.data_path,
+                "ListenAddr": options.listen, "AdvertiseAddr": options.advertise, "DataPathAddr": options.data_path,
                 "RemoteAddrs": [manager], "JoinToken": token,
             });
             post_long_running("/swarm/join", serde_json::to_vec(&request)?.into()).await?;
@@ -168,7 +168,7 @@ async fn host_status(swarm_dir: &Path) -> anyhow::Result<HostStatus> {
         .filter_map(|container| container["Labels"][label::SERVICE_ID].as_str());
     Ok(HostStatus {
         swarm: (swarm == Swarm::Docker || state != "inactive").then_some(swarm),
-        trouble: match state.as_str() {
+        error_state: match state.as_str() {
             "active" => String::new(),
             _ => format!("{state} {}", info["Error"].as_str().unwrap_or_default())
                 .trim()
@@ -258,7 +258,7 @@ async fn leave_docker(swarm_dir: &Path) -> anyhow::Result<()> {
         rename(swarm_dir, &saved_swarm_dir(swarm_dir))?;
     }
     takeover::take().await?;
-    start_plain_containers().await?;
+    start_standalone_containers().await?;
     agent_info().await.map(drop)
 }
 
@@ -275,9 +275,9 @@ fn check_return(swarm_dir: &Path) -> anyhow::Result<()> {
 async fn return_to_docker(swarm_dir: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
     if is_in_docker_swarm(swarm_dir) {
-        return start_plain_containers().await;
+        return start_standalone_containers().await;
     }
     check_return(swarm_dir)?;
     restore_swarm_dir(swarm_dir, false).await?;
-    start_plain_containers().await
+    start_standalone_containers().await
 }

@@ -68,8 +68,11 @@ impl Migrator {
         services: Ids,
     ) -> anyhow::Result<()> {
         // In the first step, the host chosen here creates Skep's swarm.
-        let founder = self.record.hosts_of(&hosts).max_by_key(|host| host.is_manager());
-        let founder = founder.map_or(&self.record.own, |host| &host.id);
+        let founder = self
+            .record
+            .hosts_by_id(&hosts)
+            .max_by_key(|host| host.is_manager());
+        let founder = founder.map_or(&self.record.local_id, |host| &host.id);
         let translated = self
             .reader
             .translate(&observed.old, node_named(&observed.old, founder))?;
@@ -78,20 +81,20 @@ impl Migrator {
     }
 
     pub async fn switch(&mut self, hosts: Ids, mut services: Ids) -> anyhow::Result<()> {
-        let parcel = SealedState::beside(&self.swarm_dir);
-        let mut backup = parcel
+        let sealed_state = SealedState::beside(&self.swarm_dir);
+        let mut backup = sealed_state
             .load()?
             .context("the sealed copy of the services is gone")?;
         let mut observed = self.refresh().await?;
-        if observed.hosts_in(Swarm::Docker).contains(&self.record.own) {
+        if observed.hosts_in(Swarm::Docker).contains(&self.record.local_id) {
             self.demote(&observed, &hosts).await?;
             // Somebody may have deployed since this step began.
             observed = self.refresh().await?;
-            let leaving = observed.sides(&self.record).leaving_with(&hosts);
+            let leaving = observed.migration_state(&self.record).leaving_with(&hosts);
             services.extend(leaving.into_iter().flat_map(|group| group.services));
             copy_services(&mut backup.state, &observed.docker.backup.state, &services);
             check_import(&backup.state, &observed.skep, &services)?;
-            parcel.store(&backup)?;
+            sealed_state.store(&backup)?;
             let hosts = hosts.clone();
             let services = services.clone();
             self.enter_phase(Phase::Switching { hosts, services })?;
@@ -99,7 +102,7 @@ impl Migrator {
         self.drain_hosts(&observed, &hosts, &services).await?;
         if !hosts.is_empty() {
             say!("  leaving Docker Swarm");
-            let leaving = self.record.hosts_of(&hosts);
+            let leaving = self.record.hosts_by_id(&hosts);
             self.call_all::<()>(leaving, |_| HostRequest::LeaveDocker).await?;
             say!("  joining Skep's swarm");
             self.join(&backup, &hosts).await?;
@@ -109,7 +112,8 @@ impl Migrator {
         let missing = services
             .iter()
             .filter(|id| !observed.skep.services.contains_key(*id));
-        let (missing, is_last): (Ids, bool) = (missing.cloned().collect(), hosts.contains(&self.record.own));
+        let (missing, is_last): (Ids, bool) =
+            (missing.cloned().collect(), hosts.contains(&self.record.local_id));
         let duplicates = name_collisions(&observed.docker.backup.state, &backup.state);
         let is_due = |name: &&String| {
             backup
@@ -127,7 +131,7 @@ impl Migrator {
         self.import_others(is_last).await?;
         self.record.moved.extend(hosts);
         self.enter_phase(Phase::BetweenSteps)?;
-        parcel.delete()
+        sealed_state.delete()
     }
 
     /// Updates the services that run in both swarms. After the last host, imports everything that the old
@@ -146,23 +150,23 @@ impl Migrator {
                 "    {name} was deployed in Docker Swarm after it had left. That version is LOST: deploy it again"
             );
         }
-        let left = old
+        let remaining = old
             .services
             .values()
             .filter(|service| !duplicates.contains(&service.spec.name));
-        let left: Ids = left.map(|service| service.id.clone()).collect();
-        self.import(&observed, old, &left, ImportScope::All).await
+        let remaining: Ids = remaining.map(|service| service.id.clone()).collect();
+        self.import(&observed, old, &remaining, ImportScope::All).await
     }
 
     /// Managers become workers before they leave, so that the remaining managers keep their majority.
     async fn demote(&self, observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
         let votes = |host: &&Host| {
-            let facts = &observed.facts[&host.id];
+            let facts = &observed.statuses[&host.id];
             facts.swarm == Some(Swarm::Docker)
-                && host.id != self.record.own
+                && host.id != self.record.local_id
                 && (host.is_manager() || facts.has_manager_certificate)
         };
-        for host in self.record.hosts_of(hosts).filter(votes) {
+        for host in self.record.hosts_by_id(hosts).filter(votes) {
             say!("  making {} a worker of Docker Swarm", host.name);
             self.set_role(host, Role::Worker).await?;
         }
@@ -176,13 +180,13 @@ impl Migrator {
         hosts: &Ids,
         services: &Ids,
     ) -> anyhow::Result<()> {
-        let own = self.record.own.clone();
+        let local_id = self.record.local_id.clone();
         let in_docker = observed.hosts_in(Swarm::Docker);
         // This host leaves Docker Swarm only after the drain. If it has left, nothing remains to do.
-        if !in_docker.contains(&own) {
+        if !in_docker.contains(&local_id) {
             return Ok(());
         }
-        let docker = (Swarm::Docker, own.as_str());
+        let docker = (Swarm::Docker, local_id.as_str());
         let hosts = hosts & &in_docker;
         say!("  stopping the tasks in Docker Swarm");
         Self::remove_from_docker(&observed.old, services).await?;
@@ -198,10 +202,10 @@ impl Migrator {
                 let tasks = observed.old.tasks.iter().filter(|task| task.node_id == host.id);
                 let mut tasks = tasks
                     .filter(|task| (TaskState::Assigned..=TaskState::Running).contains(&task.status.state()));
-                observed.facts[&host.id].running.iter().any(must_stop)
+                observed.statuses[&host.id].running.iter().any(must_stop)
                     || tasks.any(|task| must_stop(&task.service_id))
             };
-            let host = record.hosts_of(&in_docker).find(is_busy)?;
+            let host = record.hosts_by_id(&in_docker).find(is_busy)?;
             Some(format!("tasks of Docker Swarm still run on {}", host.name))
         };
         self.wait_until(TASK_TIMEOUT, still_runs).await.map(drop)
@@ -227,7 +231,7 @@ impl Migrator {
 
     /// The first host creates Skep's swarm, and the others join it under their old node ids.
     async fn join(&mut self, backup: &Backup, hosts: &Ids) -> anyhow::Result<()> {
-        let mut hosts: Vec<Host> = self.record.hosts_of(hosts).cloned().collect();
+        let mut hosts: Vec<Host> = self.record.hosts_by_id(hosts).cloned().collect();
         hosts.sort_by_key(|host| host.id != backup.node_id);
         for host in &hosts {
             retry(SWARM_TIMEOUT, async || {
@@ -235,11 +239,11 @@ impl Migrator {
                 let node = observed.skep.nodes.get(&host.id);
                 let has_joined =
                     node.is_some_and(|node| node.state() == NodeState::Ready && node.imported_role.is_none());
-                let facts = &observed.facts[&host.id];
+                let facts = &observed.statuses[&host.id];
                 match facts.swarm {
                     Some(_)
                         if has_joined
-                            && facts.trouble.is_empty()
+                            && facts.error_state.is_empty()
                             && (facts.is_manager || !host.is_manager()) =>
                     {
                         return Ok(());
@@ -292,7 +296,7 @@ impl Migrator {
     async fn demote_interim_managers(&mut self) -> anyhow::Result<()> {
         let observed = self.refresh().await?;
         let manages = |host: &&Host| {
-            let facts: &HostStatus = &observed.facts[&host.id];
+            let facts: &HostStatus = &observed.statuses[&host.id];
             facts.is_active_in(Swarm::Skep) && facts.is_manager
         };
         let managers = self.record.hosts.iter().filter(manages).cloned();
@@ -305,7 +309,7 @@ impl Migrator {
             })
             .await?;
             let manages = |observed: &ObservedState, _: &MigrationRecord| {
-                let facts = &observed.facts[&host.id];
+                let facts = &observed.statuses[&host.id];
                 (facts.is_manager || !facts.is_active_in(Swarm::Skep))
                     .then(|| format!("{} is no worker yet", host.name))
             };
@@ -319,9 +323,9 @@ impl Migrator {
         observed: &ObservedState,
         from: &ClusterState,
         services: &Ids,
-        rest: ImportScope,
+        scope: ImportScope,
     ) -> anyhow::Result<()> {
-        let import = import(from, &observed.skep, services, rest)?;
+        let import = import(from, &observed.skep, services, scope)?;
         import
             .skipped
             .iter()
@@ -361,5 +365,5 @@ pub fn first_not_running(
 ) -> Option<String> {
     services
         .iter()
-        .find_map(|id| not_running(&observed.skep, id, &record.places))
+        .find_map(|id| not_running(&observed.skep, id, &record.service_nodes))
 }

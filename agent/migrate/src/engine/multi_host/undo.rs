@@ -61,7 +61,7 @@ impl Migrator {
         let stopped = "the way back has stopped. `skep migrate undo` goes on";
         let last = self.roll_back(only.as_ref()).await.context(stopped)?;
         let missing = |observed: &ObservedState, record: &MigrationRecord| {
-            not_running_after_undo(&observed.old, &last, &record.places)
+            not_running_after_undo(&observed.old, &last, &record.service_nodes)
         };
         let all_run = self.wait_until(TASK_TIMEOUT, missing).await.map(drop);
         if all_run.is_ok() {
@@ -95,7 +95,7 @@ impl Migrator {
 
     /// Updates the saved state. If `undo` was interrupted before it changed anything, Skep's swarm has kept running, and may have newer services than the saved state.
     async fn refresh_sealed_state(&mut self, is_full_undo: bool) -> anyhow::Result<()> {
-        let facts = retry(SWARM_TIMEOUT, async || self.facts().await).await?;
+        let facts = retry(SWARM_TIMEOUT, async || self.fetch_statuses().await).await?;
         if !is_full_undo || facts.values().any(|facts| facts.swarm != Some(Swarm::Skep)) {
             return Ok(());
         }
@@ -188,7 +188,7 @@ impl Migrator {
 
     /// Drains the nodes, because a host that leaves Skep kills its containers. Draining all nodes gives each task its grace period, and keeps it from being rescheduled.
     async fn stop_skep_tasks(&mut self) -> anyhow::Result<()> {
-        let facts = retry(SWARM_TIMEOUT, async || self.facts().await).await?;
+        let facts = retry(SWARM_TIMEOUT, async || self.fetch_statuses().await).await?;
         let in_skep = facts.iter().filter(|(_, facts)| facts.is_active_in(Swarm::Skep));
         let Some((manager, _)) = in_skep.clone().find(|(_, facts)| facts.is_manager) else {
             return Ok(());
@@ -210,10 +210,10 @@ impl Migrator {
             }
         }
         retry(TASK_TIMEOUT, async || {
-            let facts = self.facts().await?;
+            let facts = self.fetch_statuses().await?;
             match self
                 .record
-                .hosts_of(&hosts)
+                .hosts_by_id(&hosts)
                 .find(|host| !facts[&host.id].running.is_empty())
             {
                 Some(host) => bail!("tasks of Skep still run on {}", host.name),
@@ -226,7 +226,7 @@ impl Migrator {
     /// Workers leave first, because a leaving node notifies a manager.
     async fn leave_skep(&self) -> anyhow::Result<()> {
         retry(SWARM_TIMEOUT, async || {
-            let facts = self.facts().await?;
+            let facts = self.fetch_statuses().await?;
             let members = self
                 .record
                 .hosts
@@ -261,34 +261,34 @@ impl Migrator {
 
     /// Waits for all nodes, and restores the roles and the availability that they had before the migration.
     async fn restore_nodes(&mut self) -> anyhow::Result<()> {
-        let own = self.record.own.clone();
+        let local_id = self.record.local_id.clone();
         self.unlock().await?;
         // An interrupted role change may have cost the swarm its quorum.
-        self.set_role(self.record.own_host()?, Role::Manager).await?;
-        let away = |observed: &ObservedState, record: &MigrationRecord| {
+        self.set_role(self.record.local_host()?, Role::Manager).await?;
+        let not_ready = |observed: &ObservedState, record: &MigrationRecord| {
             let is_back = |host: &Host| {
                 let node = node_named(&observed.old, &host.id);
-                observed.facts[&host.id].is_active_in(Swarm::Docker)
+                observed.statuses[&host.id].is_active_in(Swarm::Docker)
                     && node.is_some_and(|node| node.state() == NodeState::Ready)
             };
             let host = record.hosts.iter().find(|host| !is_back(host))?;
             Some(format!("{} is not ready in Docker Swarm", host.name))
         };
-        self.wait_until(SWARM_TIMEOUT, away).await?;
+        self.wait_until(SWARM_TIMEOUT, not_ready).await?;
         // Promote one at a time: Docker can fail if two managers join at once (swarmkit issue 2196). No task
         // starts meanwhile, which keeps the hosts responsive.
         for host in self
             .record
             .hosts
             .iter()
-            .filter(|host| host.is_manager() && host.id != own)
+            .filter(|host| host.is_manager() && host.id != local_id)
         {
             say!("  making {} a manager of Docker Swarm", host.name);
             self.set_role(host, Role::Manager).await?;
         }
         for host in &self.record.hosts {
             let restore = |spec: &mut NodeSpec| spec.availability = host.spec.availability;
-            self.update_node((Swarm::Docker, own.as_str()), &host.id, restore)
+            self.update_node((Swarm::Docker, local_id.as_str()), &host.id, restore)
                 .await?;
         }
         Ok(())
@@ -318,7 +318,9 @@ pub fn starting_in_docker(observed: &ObservedState, record: &MigrationRecord) ->
     let is_starting = |task: &&OldTask| {
         let is_new = task.node_id.is_empty() && task.status.err.is_empty();
         let is_placed = (is_new || hosts.contains(&task.node_id)) && task.desired_state == TaskState::Running;
-        is_placed && record.places.contains_key(&task.service_id) && task.status.state() < TaskState::Running
+        is_placed
+            && record.service_nodes.contains_key(&task.service_id)
+            && task.status.state() < TaskState::Running
     };
     let task = observed.old.tasks.iter().find(is_starting)?;
     let title = observed.old.titles.get(&task.service_id)?;

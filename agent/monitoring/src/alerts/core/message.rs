@@ -43,8 +43,8 @@ pub enum State {
 }
 
 pub fn message(due: &DueAlerts, swarm: &str) -> Message {
-    let begun = due.begun.iter().map(|one| alert(one, State::Firing));
-    let ended = due.ended.iter().map(|one| alert(one, State::Resolved));
+    let begun = due.firing.iter().map(|entry| alert(entry, State::Firing));
+    let ended = due.resolved.iter().map(|entry| alert(entry, State::Resolved));
     let alerts: Vec<Alert> = begun.chain(ended).collect();
     let lines = alerts.iter().take(MAX_TEXT_ALERTS).map(format_line);
     let mut text = lines.collect::<Vec<_>>().join("\n");
@@ -132,8 +132,8 @@ mod tests {
         let told = serde_json::to_value(&begun).unwrap();
         assert_eq!(told["alerts"][0]["state"], "firing");
         assert_eq!(told["alerts"][0]["text"], "service s0: <!channel>");
-        due.ended = std::mem::take(&mut due.begun);
-        due.ended[0].1.gone_at = Some(60);
+        due.resolved = std::mem::take(&mut due.firing);
+        due.resolved[0].1.gone_at = Some(60);
         let ended = message(&due, "swarm1");
         assert!(
             ended.text.starts_with("Resolved: ") && ended.text.contains("to 1970-01-01T00:01:00Z"),

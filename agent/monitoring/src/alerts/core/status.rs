@@ -42,29 +42,28 @@ pub struct AlertRow {
 pub fn alert_status(state: &ClusterState, found: Vec<HealthIssue>) -> AlertStatus {
     let stored = stored_alerts(state);
     let tracked = stored.as_ref().map(|stored| &stored.tracker.faults);
-    let mut faults: BTreeMap<String, AlertRow> = found
+    let mut rows: BTreeMap<String, AlertRow> = found
         .into_iter()
-        .map(|fault| {
-            let key = key(&fault);
+        .map(|issue| {
+            let key = key(&issue);
             let tracked = tracked.and_then(|tracked| tracked.get(&key));
-            (key, row(&fault.finding, tracked))
+            (key, row(&issue.finding, tracked))
         })
         .collect();
     for (key, tracked) in tracked.into_iter().flatten() {
         if has_text(tracked) {
-            faults
-                .entry(key.clone())
+            rows.entry(key.clone())
                 .or_insert_with(|| row(&tracked.finding, Some(tracked)));
         }
     }
-    let (webhook, memory) = stored.map(|stored| (stored.webhook, stored.tracker)).unzip();
-    let memory = memory.unwrap_or_default();
+    let (webhook, tracker) = stored.map(|stored| (stored.webhook, stored.tracker)).unzip();
+    let tracker = tracker.unwrap_or_default();
     AlertStatus {
         server: webhook.as_ref().and_then(|webhook| host(&webhook.url).ok()),
         after: webhook.map_or(0, |webhook| webhook.after),
-        next: (memory.failures > 0).then(|| format_time(memory.next_at)),
-        error: memory.error,
-        faults: faults.into_values().collect(),
+        next: (tracker.failures > 0).then(|| format_time(tracker.next_at)),
+        error: tracker.error,
+        faults: rows.into_values().collect(),
     }
 }
 

@@ -51,38 +51,38 @@ pub struct TrackedIssue {
 /// The alerts to send now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct DueAlerts {
-    pub begun: Vec<(String, TrackedIssue)>,
-    pub ended: Vec<(String, TrackedIssue)>,
+    pub firing: Vec<(String, TrackedIssue)>,
+    pub resolved: Vec<(String, TrackedIssue)>,
 }
 
 /// Identifies an issue across polls.
-pub fn key(fault: &HealthIssue) -> String {
-    format!("{}/{}", fault.finding.id, fault.object)
+pub fn key(issue: &HealthIssue) -> String {
+    format!("{}/{}", issue.finding.id, issue.object)
 }
 
 impl TrackedIssue {
-    fn new(fault: HealthIssue, now: i64) -> TrackedIssue {
+    fn new(issue: HealthIssue, now: i64) -> TrackedIssue {
         TrackedIssue {
-            finding: fault.finding,
+            finding: issue.finding,
             since: now,
             gone_at: None,
             sent_at: None,
-            step: fault.progress,
+            step: issue.progress,
             worse: None,
         }
     }
 
-    fn update(&mut self, fault: HealthIssue, now: i64) {
+    fn update(&mut self, issue: HealthIssue, now: i64) {
         self.gone_at = None;
         if self.sent_at.is_none() {
-            if self.step != fault.progress {
+            if self.step != issue.progress {
                 self.since = now;
             }
-            self.step = fault.progress;
-            self.finding = fault.finding;
-        } else if fault.finding.severity > self.finding.severity {
+            self.step = issue.progress;
+            self.finding = issue.finding;
+        } else if issue.finding.severity > self.finding.severity {
             let since = self.worse.take().map_or(now, |(since, _)| since);
-            self.worse = Some((since, fault.finding));
+            self.worse = Some((since, issue.finding));
         } else {
             self.worse = None;
         }
@@ -113,11 +113,13 @@ impl TrackedIssue {
 impl AlertTracker {
     /// Records the current issues. `after` is the alert delay in seconds.
     pub fn observe(&mut self, found: Vec<HealthIssue>, now: i64, after: i64) {
-        let mut found: BTreeMap<String, HealthIssue> =
-            found.into_iter().map(|fault| (key(&fault), fault)).collect();
+        let mut found: BTreeMap<String, HealthIssue> = found
+            .into_iter()
+            .map(|current| (key(&current), current))
+            .collect();
         for (key, issue) in &mut self.faults {
             match found.remove(key) {
-                Some(fault) => issue.update(fault, now),
+                Some(current) => issue.update(current, now),
                 None => {
                     issue.gone_at.get_or_insert(now);
                 }
@@ -129,7 +131,7 @@ impl AlertTracker {
         let free_slots = MAX_TRACKED_ISSUES.saturating_sub(self.faults.len());
         let new = found.into_iter().take(free_slots);
         self.faults
-            .extend(new.map(|(key, fault)| (key, TrackedIssue::new(fault, now))));
+            .extend(new.map(|(key, current)| (key, TrackedIssue::new(current, now))));
     }
 
     /// Returns the alerts to send now, or `None` if there are none or the retry delay has not passed.
@@ -138,7 +140,7 @@ impl AlertTracker {
             return None;
         }
         let ready = |issue: &TrackedIssue| issue.due_at(after).is_some_and(|due| now >= due);
-        let gathered = |issue: &TrackedIssue| {
+        let group_wait_elapsed = |issue: &TrackedIssue| {
             let due = issue.due_at(after);
             due.is_some_and(|due| now >= due + after / GROUP_WAIT_DIVISOR)
         };
@@ -147,10 +149,10 @@ impl AlertTracker {
             .iter()
             .filter(|(_, issue)| issue.is_resolved(now, after));
         let mut due = DueAlerts {
-            begun: Vec::new(),
-            ended: ended.map(|(key, issue)| (key.clone(), issue.clone())).collect(),
+            firing: Vec::new(),
+            resolved: ended.map(|(key, issue)| (key.clone(), issue.clone())).collect(),
         };
-        if self.faults.values().any(gathered) {
+        if self.faults.values().any(group_wait_elapsed) {
             let begun = self.faults.iter().filter(|(_, issue)| ready(issue));
             let newest = |issue: &TrackedIssue| {
                 let finding = issue.worse.as_ref().map(|(_, finding)| finding.clone());
@@ -159,17 +161,17 @@ impl AlertTracker {
                     ..issue.clone()
                 }
             };
-            due.begun = begun.map(|(key, issue)| (key.clone(), newest(issue))).collect();
+            due.firing = begun.map(|(key, issue)| (key.clone(), newest(issue))).collect();
         }
         (due != DueAlerts::default()).then_some(due)
     }
 
     /// Records a successful delivery.
     pub fn record_sent(&mut self, due: DueAlerts, now: i64) {
-        for (key, _) in due.ended {
+        for (key, _) in due.resolved {
             self.faults.remove(&key);
         }
-        for (key, issue) in due.begun {
+        for (key, issue) in due.firing {
             let sent = TrackedIssue {
                 sent_at: Some(now),
                 worse: None,

@@ -68,10 +68,10 @@ pub fn stored_alerts(state: &ClusterState) -> Option<StoredAlerts> {
     let ours = secrets.filter(|secret| secret.spec.labels.contains_key(WEBHOOK_LABEL));
     // Two secrets exist while the webhook is being replaced.
     let secret = ours.max_by_key(|secret| (secret.meta.created_at, &secret.id))?;
-    let memory = secret.spec.labels.get(SENT_LABEL);
+    let sent_label = secret.spec.labels.get(SENT_LABEL);
     Some(StoredAlerts {
         webhook: serde_json::from_slice(&secret.spec.data).ok()?,
-        tracker: memory
+        tracker: sent_label
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default(),
         secret: Arc::clone(secret),

@@ -12,11 +12,12 @@ use skep_network::core::peer_addresses;
 
 /// Whether a client may read the metrics. The swarm's nodes and containers always may. Local containers
 /// connect from their overlay address, and remote ones from their node's address.
-pub fn may_read(client: IpAddr, settings: &MetricsAssignment, items: &Assignments) -> bool {
+pub fn may_read(client: IpAddr, settings: &MetricsAssignment, assignments: &Assignments) -> bool {
     let is_node = || {
-        let mut peers = items.peers.values();
+        let mut peers = assignments.peers.values();
         peers.any(|peer| {
-            peer.underlay.parse() == Ok(client) || peer_addresses::peer_address(items, peer) == Some(client)
+            peer.underlay.parse() == Ok(client)
+                || peer_addresses::peer_address(assignments, peer) == Some(client)
         })
     };
     let is_allowed = || {
@@ -25,12 +26,12 @@ pub fn may_read(client: IpAddr, settings: &MetricsAssignment, items: &Assignment
             .iter()
             .any(|network| network.net().contains(&client))
     };
-    client.is_loopback() || is_allowed() || is_node() || is_container(client, items)
+    client.is_loopback() || is_allowed() || is_node() || is_container(client, assignments)
 }
 
 /// Whether the client is on one of the swarm's networks that this node hosts.
-fn is_container(client: IpAddr, items: &Assignments) -> bool {
-    let mut subnets = items.networks.values().flat_map(|network| &network.ipam);
+fn is_container(client: IpAddr, assignments: &Assignments) -> bool {
+    let mut subnets = assignments.networks.values().flat_map(|network| &network.ipam);
     subnets.any(|ipam| {
         ipam.subnet
             .parse::<IpNet>()
@@ -48,28 +49,34 @@ pub fn forbidden_message(client: IpAddr) -> String {
 
 /// Lists the scrape targets: `path` on each node, and the swarm's metrics on each manager. A container
 /// reaches its own node at the resolver's address, which the firewall always allows.
-pub fn targets(items: &Assignments, own_id: &str, listen: SocketAddr, client: IpAddr, path: &str) -> Value {
+pub fn targets(
+    assignments: &Assignments,
+    local_id: &str,
+    listen: SocketAddr,
+    client: IpAddr,
+    path: &str,
+) -> Value {
     let names = unique_names(
-        items
+        assignments
             .peers
             .values()
             .map(|peer| (peer.node_id.as_str(), peer.hostname.as_str())),
     );
-    let managers = items.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
+    let managers = assignments.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
     let managers: Vec<&str> = managers.map(|manager| manager.node_id.as_str()).collect();
-    let is_shown = |id: &str| !listen.ip().is_loopback() || id == own_id;
+    let is_listed = |id: &str| !listen.ip().is_loopback() || id == local_id;
     let mut found = Vec::new();
-    for peer in items.peers.values().filter(|peer| is_shown(&peer.node_id)) {
+    for peer in assignments.peers.values().filter(|peer| is_listed(&peer.node_id)) {
         let port = listen.port();
-        let address = match peer.node_id == own_id {
+        let address = match peer.node_id == local_id {
             true if listen.ip().is_loopback() => listen.to_string(),
-            true if is_container(client, items) => format!("{RESOLVER}:{port}"),
+            true if is_container(client, assignments) => format!("{RESOLVER}:{port}"),
             _ if peer.underlay.contains(':') => format!("[{}]:{port}", peer.underlay),
             _ => format!("{}:{port}", peer.underlay),
         };
-        let mut add = |path: &str, of: &str| {
+        let mut add = |path: &str, scope: &str| {
             let labels =
-                json!({"__metrics_path__": path, "instance": names[peer.node_id.as_str()], "of": of});
+                json!({"__metrics_path__": path, "instance": names[peer.node_id.as_str()], "of": scope});
             found.push(json!({"targets": [address], "labels": labels}));
         };
         add(path, "node");

@@ -25,7 +25,7 @@ pub struct Container {
     pub labels: BTreeMap<String, String>,
     /// Unix time.
     pub started_at: i64,
-    pub measure: TaskUsageStats,
+    pub usage: TaskUsageStats,
     pub memory: MemoryUse,
 }
 
@@ -35,7 +35,7 @@ pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostS
     let disks = &host.disks;
     let received = nics.values().map(|nic| nic.received).sum();
     let sent = nics.values().map(|nic| nic.sent).sum();
-    let named: Vec<(OwnedLabels<'_>, &Container)> = containers
+    let labeled: Vec<(OwnedLabels<'_>, &Container)> = containers
         .iter()
         .map(|container| (labels(container), container))
         .collect();
@@ -51,54 +51,54 @@ pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostS
         (
             "container_memory_working_set_bytes",
             "Memory without files that were not used lately.",
-            |c| c.measure.memory.unwrap_or(0),
+            |c| c.usage.memory.unwrap_or(0),
         ),
         (
             "container_spec_memory_limit_bytes",
             "Limit of the memory; 0: there is none.",
-            |c| c.measure.memory_limit.unwrap_or(0),
+            |c| c.usage.memory_limit.unwrap_or(0),
         ),
     ];
     for (name, help, value) in gauges {
         let mut family = text.gauge(name, help);
-        for (labels, container) in &named {
+        for (labels, container) in &labeled {
             family.add(&borrowed(labels), value(container));
         }
     }
     let mut cpu = text.counter("container_cpu_usage_seconds_total", "Processor time.");
-    for (labels, container) in &named {
-        cpu.add(&borrowed(labels), seconds(container.measure.cpu.unwrap_or(0)));
+    for (labels, container) in &labeled {
+        cpu.add(&borrowed(labels), seconds(container.usage.cpu.unwrap_or(0)));
     }
     let host_labels = [("id", "/")];
     let counters: [(&str, &str, Value, Option<u64>); 4] = [
         (
             "container_network_receive_bytes_total",
             "Bytes received.",
-            |c| c.measure.received.unwrap_or(0),
+            |c| c.usage.received.unwrap_or(0),
             Some(received),
         ),
         (
             "container_network_transmit_bytes_total",
             "Bytes sent.",
-            |c| c.measure.sent.unwrap_or(0),
+            |c| c.usage.sent.unwrap_or(0),
             Some(sent),
         ),
         (
             "container_fs_reads_bytes_total",
             "Bytes read from disks.",
-            |c| c.measure.read.unwrap_or(0),
+            |c| c.usage.read.unwrap_or(0),
             None,
         ),
         (
             "container_fs_writes_bytes_total",
             "Bytes written to disks.",
-            |c| c.measure.written.unwrap_or(0),
+            |c| c.usage.written.unwrap_or(0),
             None,
         ),
     ];
     for (name, help, value, host_value) in counters {
         let mut family = text.counter(name, help);
-        for (labels, container) in &named {
+        for (labels, container) in &labeled {
             family.add(&borrowed(labels), value(container));
         }
         if let Some(value) = host_value {
@@ -110,16 +110,16 @@ pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostS
     text.counter("container_fs_writes_total", "Writes to disks.")
         .add(&host_labels, disks.values().map(|disk| disk.writes).sum::<u64>());
     let mut seen = text.gauge("container_last_seen", "Unix time of this answer.");
-    for (labels, _) in &named {
+    for (labels, _) in &labeled {
         seen.add(&borrowed(labels), host.now);
     }
     let mut started = text.gauge("container_start_time_seconds", "When the container started.");
-    for (labels, container) in &named {
+    for (labels, container) in &labeled {
         started.add(&borrowed(labels), container.started_at);
     }
     // Dashboards count these series. cAdvisor also reports 0, unless it is configured to count threads.
     let mut states = text.gauge("container_tasks_state", "Not counted.");
-    for (labels, _) in &named {
+    for (labels, _) in &labeled {
         let mut labels = borrowed(labels);
         labels.push(("state", "running"));
         states.add(&labels, 0);
@@ -164,12 +164,12 @@ pub fn services(text: &mut TextEncoder, state: &ClusterState) {
         "swarm_service_desired_replicas",
         "Tasks that the service shall have.",
     );
-    for one in &services {
-        desired.add(&service_labels(one.service), one.status.desired_tasks);
+    for entry in &services {
+        desired.add(&service_labels(entry.service), entry.status.desired_tasks);
     }
     let mut running = text.gauge("swarm_service_running_replicas", "Tasks of the service that run.");
-    for one in &services {
-        running.add(&service_labels(one.service), one.status.running_tasks);
+    for entry in &services {
+        running.add(&service_labels(entry.service), entry.status.running_tasks);
     }
     let mut tasks: BTreeMap<(&str, String), u64> = BTreeMap::new();
     for task in state.tasks.values() {
@@ -191,7 +191,7 @@ pub fn services(text: &mut TextEncoder, state: &ClusterState) {
 
 fn updates(text: &mut TextEncoder, services: &[ServiceTasks]) {
     let updated = || {
-        let services = services.iter().map(|one| one.service);
+        let services = services.iter().map(|entry| entry.service);
         services.filter_map(|service| Some((service_labels(service), service.update_status.as_ref()?)))
     };
     let mut family = text.gauge("swarm_service_update_state_info", "The state of the last update.");

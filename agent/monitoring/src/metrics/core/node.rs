@@ -26,21 +26,21 @@ pub struct ProcessStats {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
-    pub measure: NodeUsageStats,
+pub struct NodeMetrics {
+    pub usage: NodeUsageStats,
     pub flows: Option<FlowUsage>,
     /// The number of DNS queries, by outcome.
     pub dns_queries: Vec<(&'static str, u64)>,
     /// Traffic between the nodes: unencrypted, then encrypted.
     pub overlay: [Option<InterfaceStats>; 2],
     /// The floating IPs that are active on this node, each with its activation time (Unix time in ms).
-    pub held: Vec<(String, u64)>,
+    pub active_floating_ips: Vec<(String, u64)>,
     /// The node's certificate.
     pub certificate: Option<Validity>,
     pub process: ProcessStats,
 }
 
-pub fn write(text: &mut TextEncoder, facts: &Facts, usage: &Usage) {
+pub fn write(text: &mut TextEncoder, facts: &NodeMetrics, usage: &Usage) {
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     text.gauge("skep_build_info", "The version of Skep on this node.")
         .add(&version, 1);
@@ -59,8 +59,8 @@ pub fn write(text: &mut TextEncoder, facts: &Facts, usage: &Usage) {
     process(text, &facts.process);
 }
 
-fn host(text: &mut TextEncoder, facts: &Facts) {
-    let host = &facts.measure.host;
+fn host(text: &mut TextEncoder, facts: &NodeMetrics) {
+    let host = &facts.usage.host;
     text.gauge("skep_node_cpus", "Processors of the host.")
         .add(&[], host.cpus);
     text.counter("skep_node_cpu_seconds_total", "Time that processors were busy.")
@@ -167,7 +167,7 @@ fn services(text: &mut TextEncoder, usage: &Usage) {
     }
 }
 
-fn network(text: &mut TextEncoder, facts: &Facts) {
+fn network(text: &mut TextEncoder, facts: &NodeMetrics) {
     type Value = fn(&InterfaceStats) -> u64;
     let overlay: [(&str, &str, Value); 4] = [
         (
@@ -201,7 +201,7 @@ fn network(text: &mut TextEncoder, facts: &Facts) {
     }
     let help = "Packets that the data plane dropped. 'skep net drops' says what each reason means.";
     let mut drops = text.counter("skep_dropped_packets_total", help);
-    for (reason, packets) in &facts.measure.drops {
+    for (reason, packets) in &facts.usage.drops {
         drops.add(&[("reason", reason)], packets);
     }
     let flows = facts.flows.iter();
@@ -219,9 +219,9 @@ fn network(text: &mut TextEncoder, facts: &Facts) {
         limits.add(&[("table", table)], usage.limit);
     }
     let help = "Since when this node holds the floating IP.";
-    let mut held = text.gauge("skep_floating_ip_held_since_timestamp_seconds", help);
-    for (address, since_ms) in &facts.held {
-        held.add(&[("address", address)], *since_ms as f64 / 1e3);
+    let mut active_since = text.gauge("skep_floating_ip_held_since_timestamp_seconds", help);
+    for (address, since_ms) in &facts.active_floating_ips {
+        active_since.add(&[("address", address)], *since_ms as f64 / 1e3);
     }
     let mut queries = text.counter(
         "skep_dns_queries_total",

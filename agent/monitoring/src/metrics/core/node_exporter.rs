@@ -25,12 +25,12 @@ pub struct HostStats {
 }
 
 pub fn write(text: &mut TextEncoder, host: &HostStats) {
-    processors(text, &host.stat);
-    for (name, words) in host.memory.lines().filter_map(|line| line.split_once(':')) {
-        let mut words = words.split_ascii_whitespace();
-        let value = words.next().and_then(|word| word.parse::<u64>().ok());
+    write_cpu_times(text, &host.stat);
+    for (name, fields) in host.memory.lines().filter_map(|line| line.split_once(':')) {
+        let mut fields = fields.split_ascii_whitespace();
+        let value = fields.next().and_then(|field| field.parse::<u64>().ok());
         // Values without a unit are page counts, which no dashboard uses.
-        if let (Some(kilobytes), Some("kB")) = (value, words.next()) {
+        if let (Some(kilobytes), Some("kB")) = (value, fields.next()) {
             let name = name.replace('(', "_").replace(')', "");
             let name = format!("node_memory_{name}_bytes");
             text.gauge(&name, "From /proc/meminfo.")
@@ -75,18 +75,18 @@ pub fn write(text: &mut TextEncoder, host: &HostStats) {
         .add(&[], host.now);
 }
 
-fn processors(text: &mut TextEncoder, stat: &str) {
+fn write_cpu_times(text: &mut TextEncoder, stat: &str) {
     const MODES: [&str; 8] = [
         "user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal",
     ];
     let mut family = text.counter("node_cpu_seconds_total", "What processors did.");
     for line in stat.lines() {
-        let mut words = line.split_ascii_whitespace();
-        let number = words.next().and_then(|name| name.strip_prefix("cpu"));
+        let mut fields = line.split_ascii_whitespace();
+        let number = fields.next().and_then(|name| name.strip_prefix("cpu"));
         let Some(number) = number.filter(|number| !number.is_empty()) else {
             continue;
         };
-        for (mode, ticks) in MODES.into_iter().zip(words) {
+        for (mode, ticks) in MODES.into_iter().zip(fields) {
             let ticks: u64 = ticks.parse().unwrap_or(0);
             family.add(&[("cpu", number), ("mode", mode)], ticks as f64 / 100.0);
         }

@@ -19,7 +19,7 @@ pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// The inputs of the swarm metrics that are not part of the replicated cluster state.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct ManagerMetrics {
     pub health_facts: health::Observations,
     pub issues: Vec<HealthIssue>,
     pub is_leader: bool,
@@ -30,10 +30,10 @@ pub struct Facts {
     pub log: LogStats,
 }
 
-impl Facts {
+impl ManagerMetrics {
     /// Whether the health rule `id` reports an issue for `object`.
     fn has_issue(&self, id: &str, object: &str) -> bool {
-        self.issues.iter().any(|fault| fault.matches(id, object))
+        self.issues.iter().any(|issue| issue.matches(id, object))
     }
 }
 
@@ -66,7 +66,7 @@ impl TaskFailures {
     }
 }
 
-pub fn write(text: &mut TextEncoder, state: &ClusterState, facts: &Facts, failures: &TaskFailures) {
+pub fn write(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetrics, failures: &TaskFailures) {
     if facts.is_current {
         let names = unique_names(members(state).map(|node| (node.id.as_str(), node_name(node))));
         let counted = overview::services(state);
@@ -79,7 +79,7 @@ pub fn write(text: &mut TextEncoder, state: &ClusterState, facts: &Facts, failur
     managers(text, state, facts);
 }
 
-fn certificates(text: &mut TextEncoder, facts: &Facts) {
+fn certificates(text: &mut TextEncoder, facts: &ManagerMetrics) {
     let help = "When the life of a certificate of the gateway began.";
     let mut begins = text.gauge("skep_gateway_certificate_start_timestamp_seconds", help);
     for (names, validity) in &facts.health_facts.certificates {
@@ -99,16 +99,21 @@ fn health_issues(text: &mut TextEncoder, issues: &[HealthIssue], nodes: &BTreeMa
         "skep_fault",
         "1: 'skep status' shows this fault, with its remedy.",
     );
-    let series = issues.iter().map(|fault| {
-        let object = nodes.get(fault.object.as_str()).unwrap_or(&fault.object);
-        (&fault.finding.id, object, fault.finding.severity.as_str())
+    let series = issues.iter().map(|issue| {
+        let object = nodes.get(issue.object.as_str()).unwrap_or(&issue.object);
+        (&issue.finding.id, object, issue.finding.severity.as_str())
     });
     for (id, object, severity) in series.collect::<BTreeSet<_>>() {
         family.add(&[("check", id), ("object", object), ("severity", severity)], 1);
     }
 }
 
-fn nodes(text: &mut TextEncoder, state: &ClusterState, names: &BTreeMap<&str, String>, facts: &Facts) {
+fn nodes(
+    text: &mut TextEncoder,
+    state: &ClusterState,
+    names: &BTreeMap<&str, String>,
+    facts: &ManagerMetrics,
+) {
     let mut gauge = |name: &str, help: &str, value: &dyn Fn(&Node) -> bool| {
         let mut family = text.gauge(name, help);
         for node in members(state) {
@@ -155,7 +160,7 @@ fn services(text: &mut TextEncoder, services: &[ServiceTasks], failures: &TaskFa
 }
 
 /// Writes the metrics of service updates and schedules.
-fn updates_and_schedules(text: &mut TextEncoder, services: &[ServiceTasks], facts: &Facts) {
+fn updates_and_schedules(text: &mut TextEncoder, services: &[ServiceTasks], facts: &ManagerMetrics) {
     let help = "Tasks that the running update has replaced. Meanwhile the service may lack tasks.";
     let mut replaced = text.gauge("skep_service_update_tasks_replaced", help);
     for counted in services {
@@ -171,7 +176,7 @@ fn updates_and_schedules(text: &mut TextEncoder, services: &[ServiceTasks], fact
     }
     let help = "1: the last run of the service's schedule failed or was missed.";
     let mut failed = text.gauge("skep_service_run_failed", help);
-    for ServiceTasks { service, .. } in services.iter().filter(|one| one.service.cron.is_some()) {
+    for ServiceTasks { service, .. } in services.iter().filter(|entry| entry.service.cron.is_some()) {
         let is_failed = facts.has_issue("cron", &service.spec.name);
         failed.add(&labels(service)[..2], u8::from(is_failed));
     }
@@ -196,17 +201,17 @@ pub fn mode(service: &Service) -> &'static str {
     }
 }
 
-fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &Facts) {
+fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetrics) {
     let (managers, needed) = quorum(state, &facts.health_facts.reachable_managers);
     let all = managers.all;
-    let answering = managers.good;
+    let reachable = managers.good;
     text.gauge("skep_managers", "Managers of the swarm.")
         .add(&[], all);
     text.gauge("skep_managers_answering", "Managers that answer.")
-        .add(&[], answering);
+        .add(&[], reachable);
     let help = "How many more managers may fail before the swarm takes no changes.";
     text.gauge("skep_managers_spare", help)
-        .add(&[], answering.saturating_sub(needed));
+        .add(&[], reachable.saturating_sub(needed));
     let log = facts.log;
     for (name, help, value) in [
         (

@@ -38,19 +38,19 @@ impl Usage {
         for used in self.services.values_mut() {
             (used.tasks, used.memory) = (0, 0);
         }
-        for (task, now) in tasks {
+        for (task, current) in tasks {
             let Some(service) = service_of(task) else { continue };
             let used = self.services.entry(service.to_string()).or_default();
             used.tasks += 1;
-            used.memory += now.memory.unwrap_or(0);
+            used.memory += current.memory.unwrap_or(0);
             let before = match self.last.get(task) {
                 Some(before) => *before,
                 None if self.is_initialized => TaskUsageStats::default(),
-                None => *now,
+                None => *current,
             };
             let delta = |value: fn(&TaskUsageStats) -> Option<u64>| {
-                let now = value(now).unwrap_or(0);
-                now.saturating_sub(value(&before).unwrap_or(0))
+                let current = value(current).unwrap_or(0);
+                current.saturating_sub(value(&before).unwrap_or(0))
             };
             used.cpu += delta(|task| task.cpu);
             used.received += delta(|task| task.received);

@@ -92,7 +92,7 @@ impl TestFrame {
     }
 
     /// Parses a frame from the VXLAN device, starting at its Ethernet header. Returns `None` unless it is a test for the node `self_index`.
-    pub fn decode(key: &hmac::Key, own: u32, frame: &[u8]) -> Option<TestFrame> {
+    pub fn decode(key: &hmac::Key, self_index: u32, frame: &[u8]) -> Option<TestFrame> {
         let (signed, rest) = frame.get(ETHERNET_HEADER_LEN..)?.split_at_checked(SIGNED_LEN)?;
         hmac::verify(key, signed, rest.get(..TAG_LEN)?).ok()?;
         let (magic, signed) = signed.split_first_chunk::<4>()?;
@@ -110,7 +110,7 @@ impl TestFrame {
             receiver: u32::from_be_bytes(*receiver),
             run_id: u64::from_be_bytes(*signed.first_chunk()?),
         };
-        (*magic == MAGIC && test.receiver == own).then_some(test)
+        (*magic == MAGIC && test.receiver == self_index).then_some(test)
     }
 }
 

@@ -57,19 +57,19 @@ pub enum ConnectivityFault {
 
 impl ConnectivityFault {
     /// If this fault interrupts container traffic between this node and another node, returns the other node.
-    pub fn disconnected_peer(&self, own: u32) -> Option<u32> {
+    pub fn disconnected_peer(&self, self_index: u32) -> Option<u32> {
         match self {
             Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel => {
-                Some(if *from == own { *to } else { *from })
+                Some(if *from == self_index { *to } else { *from })
             }
             _ => None,
         }
     }
 
     /// Returns the destination node if the lost packets are sent by the node `self_index`. The destination reports such a fault itself.
-    pub fn receiver(&self, own: u32) -> Option<u32> {
+    pub fn receiver(&self, self_index: u32) -> Option<u32> {
         match self {
-            Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel && *from == own => Some(*to),
+            Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel && *from == self_index => Some(*to),
             _ => None,
         }
     }
@@ -78,13 +78,13 @@ impl ConnectivityFault {
 /// Formats the fault messages, and looks up the host names and addresses for them.
 #[derive(Debug, Clone, Copy)]
 pub struct FaultFormatter<'a> {
-    pub items: &'a Assignments,
-    pub own: u32,
+    pub assignments: &'a Assignments,
+    pub self_index: u32,
 }
 
 /// The UDP port of the swarm's overlay networks.
-pub fn data_path_port(items: &Assignments) -> u16 {
-    let port = items.swarm.as_ref().map_or(0, |swarm| swarm.data_path_port);
+pub fn data_path_port(assignments: &Assignments) -> u16 {
+    let port = assignments.swarm.as_ref().map_or(0, |swarm| swarm.data_path_port);
     u16::try_from(port)
         .ok()
         .filter(|port| *port != 0)
@@ -108,11 +108,14 @@ impl FaultFormatter<'_> {
                 } if *other == kind => Some((*from, *to)),
                 _ => None,
             });
-            let (inbound, outbound): (Vec<_>, Vec<_>) = paths.partition(|(_, to)| *to == self.own);
+            let (inbound, outbound): (Vec<_>, Vec<_>) = paths.partition(|(_, to)| *to == self.self_index);
             let inbound: Vec<u32> = inbound.into_iter().map(|(from, _)| from).collect();
             let outbound: Vec<u32> = outbound.into_iter().map(|(_, to)| to).collect();
-            findings.extend((!inbound.is_empty()).then(|| self.path_finding(kind, &inbound, &[self.own])));
-            findings.extend((!outbound.is_empty()).then(|| self.path_finding(kind, &[self.own], &outbound)));
+            findings
+                .extend((!inbound.is_empty()).then(|| self.path_finding(kind, &inbound, &[self.self_index])));
+            findings.extend(
+                (!outbound.is_empty()).then(|| self.path_finding(kind, &[self.self_index], &outbound)),
+            );
         }
         findings.extend(faults.iter().filter_map(|fault| self.node_finding(fault)));
         findings
@@ -123,7 +126,7 @@ impl FaultFormatter<'_> {
         let receivers = self.names(to);
         let port = match kind {
             TrafficKind::Probes => PROBE_PORT,
-            _ => data_path_port(self.items),
+            _ => data_path_port(self.assignments),
         };
         let (id, text, remedy) = match kind {
             TrafficKind::Probes | TrafficKind::Overlay => (
@@ -148,7 +151,8 @@ impl FaultFormatter<'_> {
                 format!("{}, and the same the other way round", self.open_port_remedy("7947:7948", "udp", from, to)),
             ),
         };
-        let is_closed_here = matches!(kind, TrafficKind::Probes | TrafficKind::Overlay) && *to == [self.own];
+        let is_closed_here =
+            matches!(kind, TrafficKind::Probes | TrafficKind::Overlay) && *to == [self.self_index];
         Finding {
             ports: is_closed_here.then_some(port).into_iter().collect(),
             ..Finding::error(id, text, remedy)
@@ -163,11 +167,11 @@ impl FaultFormatter<'_> {
                 format!(
                     "packets of {} come to {} from {address}: something between them translates addresses (NAT)",
                     self.name(*node),
-                    self.name(self.own)
+                    self.name(self.self_index)
                 ),
                 format!(
                     "if {address} belongs to {} alone (one-to-one NAT), have it join with --advertise-addr {address}. {OTHER_NAT_REMEDY}",
-                    self.host(*node)
+                    self.hostname(*node)
                 ),
             ),
             ConnectivityFault::DuplicateNode { node, address } => (
@@ -181,10 +185,10 @@ impl FaultFormatter<'_> {
                     "peer-manager",
                     format!(
                         "{} does not reach the manager {} on TCP {port}: {error}",
-                        self.name(self.own),
+                        self.name(self.self_index),
                         self.name(*node)
                     ),
-                    self.open_port_remedy(port, "tcp", &[self.own], &[*node]),
+                    self.open_port_remedy(port, "tcp", &[self.self_index], &[*node]),
                 )
             }
         };
@@ -203,7 +207,7 @@ impl FaultFormatter<'_> {
             .collect();
         let mut seen = BTreeSet::new();
         addresses.retain(|address| seen.insert(address.clone()));
-        let hosts: Vec<&str> = to.iter().map(|node| self.host(*node)).collect();
+        let hosts: Vec<&str> = to.iter().map(|node| self.hostname(*node)).collect();
         format!(
             "open {} {port} from {} on {}. sudo skep doctor there names the command; if it finds nothing, a firewall between the hosts \
              closes the port, such as a cloud's security group",
@@ -235,8 +239,8 @@ impl FaultFormatter<'_> {
 
     /// The warning for a swarm with unencrypted networks, if this node's traffic crosses public addresses.
     pub fn unencrypted_warning(&self) -> Option<Finding> {
-        let peers = peer_addresses::public_peers(self.items);
-        if peers.is_empty() || self.items.swarm.as_ref()?.allow_public {
+        let peers = peer_addresses::public_peers(self.assignments);
+        if peers.is_empty() || self.assignments.swarm.as_ref()?.allow_public {
             return None;
         }
         let text = format!(
@@ -249,10 +253,10 @@ impl FaultFormatter<'_> {
     }
 
     fn peer(&self, node: u32) -> Option<&PeerAssignment> {
-        self.items.peers.values().find(|peer| peer.index == node)
+        self.assignments.peers.values().find(|peer| peer.index == node)
     }
 
-    fn host(&self, node: u32) -> &str {
+    fn hostname(&self, node: u32) -> &str {
         self.peer(node)
             .map_or("an unknown host", |peer| peer.hostname.as_str())
     }
@@ -263,7 +267,7 @@ impl FaultFormatter<'_> {
     }
 
     fn name(&self, node: u32) -> String {
-        format!("{} ({})", self.host(node), self.address(node))
+        format!("{} ({})", self.hostname(node), self.address(node))
     }
 
     fn names(&self, nodes: &[u32]) -> String {

@@ -131,7 +131,7 @@ impl PathCheck {
             return None;
         }
         if self.requests_sent >= MAX_REQUESTS
-            && !(self.is_unclear(now) && self.requests_sent < MAX_REQUESTS + EXTRA_REQUESTS)
+            && !(self.is_direction_unknown(now) && self.requests_sent < MAX_REQUESTS + EXTRA_REQUESTS)
         {
             self.failure = Some(self.verdict(now));
             self.is_done = true;
@@ -165,7 +165,7 @@ impl PathCheck {
         self.last_received.is_some_and(|at| at >= since)
     }
 
-    fn is_unclear(&self, now: Duration) -> bool {
+    fn is_direction_unknown(&self, now: Duration) -> bool {
         !self.small_acked && self.has_worked() && !self.is_receiving(now)
     }
 

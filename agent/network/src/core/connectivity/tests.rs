@@ -88,8 +88,8 @@ impl Net {
 
     fn findings(&self, own: u32) -> Vec<Finding> {
         let hosts = FaultFormatter {
-            items: &self.items,
-            own,
+            assignments: &self.items,
+            self_index: own,
         };
         hosts.findings(&self.nodes[own as usize - 1].faults(self.now))
     }
@@ -261,8 +261,8 @@ fn a_node_that_is_down_is_not_blamed() {
 fn other_faults_in_words() {
     let net = Net::new(9);
     let hosts = FaultFormatter {
-        items: &net.items,
-        own: 1,
+        assignments: &net.items,
+        self_index: 1,
     };
     let away = IpAddr::from([203, 0, 113, 7]);
     let ways = (2..=9).map(|to| ConnectivityFault::Path {

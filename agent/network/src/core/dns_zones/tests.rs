@@ -55,11 +55,11 @@ fn items() -> Assignments {
 
 fn entry(items: &Assignments, alive: &[(u32, bool)], hosts: &[&str], name: &str) -> Option<Entry> {
     let scene = ZoneInputs {
-        items,
+        assignments: items,
         alive: &alive.iter().copied().collect(),
         silent: &BTreeSet::from([SILENT]),
         self_index: 2,
-        own_addresses: &["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()],
+        local_addresses: &["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()],
         hosts: &hosts.iter().map(ToString::to_string).collect(),
     };
     zones(&scene).get(ZONE, name).cloned()

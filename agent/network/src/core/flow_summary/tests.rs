@@ -78,7 +78,7 @@ fn items() -> Assignments {
 
 fn flow_sample(source: &str, destination: &str, network: u32) -> FlowSample {
     FlowSample {
-        ends: Some((source.parse().unwrap(), destination.parse().unwrap())),
+        endpoints: Some((source.parse().unwrap(), destination.parse().unwrap())),
         task: None,
         network,
         ifindex: 0,
@@ -175,7 +175,7 @@ fn clients_of_published_ports_are_strangers_or_nodes() {
 #[test]
 fn questions_for_mac_addresses_are_not_shown() {
     let arp = |dropped| FlowSample {
-        ends: None,
+        endpoints: None,
         dropped,
         ..flow_sample("10.0.1.10:0", "10.0.1.2:0", 4097)
     };

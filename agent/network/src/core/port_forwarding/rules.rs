@@ -121,7 +121,7 @@ fn port_matches<'a>(ports: impl Iterator<Item = &'a ForwardedPort> + Clone) -> V
 fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: &[Interface]) -> String {
     let bridges = interfaces.iter().map(|interface| interface.name.as_str());
     let bridges = bridges.filter(|name| is_docker_bridge(name)).chain(["lo"]);
-    let own = [
+    let internal_sources = [
         "meta iif 0".to_string(),
         format!("iifname {}", nft_set(bridges.map(|name| format!("\"{name}\"")))),
         format!("iifname \"{NAME_PREFIX}*\""),
@@ -129,7 +129,7 @@ fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: 
     ];
     let mut text = chain(
         "own",
-        own.map(|is_own| format!("{is_own} {}", add_mark(MARK_MASQUERADED))),
+        internal_sources.map(|is_own| format!("{is_own} {}", add_mark(MARK_MASQUERADED))),
     );
     // Ports with equal rules share a chain.
     let mut bodies: Vec<Vec<String>> = Vec::new();
@@ -271,10 +271,10 @@ fn snat_chains(host: &HostTable, interfaces: &[Interface]) -> String {
 /// Lets this host's processes reach forwarded ports on 127.0.0.1. The kernel routes no loopback address to or
 /// from other hosts, unless `route_localnet` opens all local ports to the network. So packets carry the
 /// host's address while they are routed.
-fn loopback_chains(own: Ipv4Addr, forwards: &[&PortForward<'_>]) -> String {
+fn loopback_chains(local_address: Ipv4Addr, forwards: &[&PortForward<'_>]) -> String {
     const LOOPBACK: &str = "127.0.0.0/8";
     let is_sent = format!("ct mark & {MARK_FORWARDED:#x} != 0");
-    let out = |which: &str| format!("ip saddr {LOOPBACK} {which} ip saddr set {own}");
+    let out = |which: &str| format!("ip saddr {LOOPBACK} {which} ip saddr set {local_address}");
     let ports = port_matches(forwards.iter().map(|(port, _)| *port));
     let first = ports
         .iter()
@@ -290,7 +290,7 @@ fn loopback_chains(own: Ipv4Addr, forwards: &[&PortForward<'_>]) -> String {
         base_chain(
             "loopback_back",
             "filter hook prerouting priority dstnat + 11",
-            [format!("{reply} {own}")],
+            [format!("{reply} {local_address}")],
         ),
         base_chain(
             "loopback_in",

@@ -73,12 +73,15 @@ impl ForwardingTable {
     ///
     /// # Errors
     /// `local_address` or an address of a port is not in `hosts`, or the host would forward one port to two services.
-    pub fn check(&self, own: Ipv4Addr) -> Result<(), String> {
+    pub fn check(&self, local_address: Ipv4Addr) -> Result<(), String> {
         let named = self
             .ports
             .iter()
             .flat_map(|port| port.from.iter().chain(&port.to));
-        if let Some(other) = named.chain([&own]).find(|host| !self.hosts.contains(host)) {
+        if let Some(other) = named
+            .chain([&local_address])
+            .find(|host| !self.hosts.contains(host))
+        {
             return Err(format!("{other} is not one of the hosts of the move"));
         }
         if let Some(wrong) = self
@@ -89,9 +92,14 @@ impl ForwardingTable {
             return Err(format!("other hosts cannot reach a host at the address {wrong}"));
         }
         let mut seen = BTreeSet::new();
-        let mut forwarded = self.ports.iter().filter(|port| port.is_forwarded_by(own));
+        let mut forwarded = self
+            .ports
+            .iter()
+            .filter(|port| port.is_forwarded_by(local_address));
         match forwarded.find(|port| !seen.insert((port.protocol, port.number))) {
-            Some(port) => Err(format!("{own} would pass port {port} on to two services")),
+            Some(port) => Err(format!(
+                "{local_address} would pass port {port} on to two services"
+            )),
             None => Ok(()),
         }
     }

@@ -119,8 +119,8 @@ impl TargetHealth {
 
 /// Returns two tests: one for the service and one for its host. In a routing mesh, a single TCP port is tested on behalf of all ports that have the same targets.
 fn tests_for(host: &HostTable, port: &ForwardedPort, target: Ipv4Addr) -> [ConnectTest; 2] {
-    let own = Some(port).filter(|port| port.needs_address);
-    let mut similar = own
+    let this_port = Some(port).filter(|port| port.needs_address);
+    let mut similar = this_port
         .into_iter()
         .chain(host.forwarded_ports().filter(|other| other.to == port.to));
     let first = similar.find(|other| other.protocol == Transport::Tcp);

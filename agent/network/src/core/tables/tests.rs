@@ -119,7 +119,7 @@ fn with<T>(
         .map(|local| (local.ifindex.to_string(), local.clone()))
         .collect();
     then(&Inputs {
-        items,
+        assignments: items,
         alive: &alive,
         silent: &BTreeSet::new(),
         locals: &locals,

@@ -27,13 +27,13 @@ pub enum Change {
 }
 
 /// Plans the changes that give this node exactly the addresses in `active` (lease indexes). Existing addresses are renewed. Addresses expire unless they are renewed, so that they disappear when the agent dies.
-pub fn plan_changes(placements: &Placements, held: &BTreeSet<u32>, installed: &Installed) -> Vec<Change> {
+pub fn plan_changes(placements: &Placements, active: &BTreeSet<u32>, installed: &Installed) -> Vec<Change> {
     let mut desired = Installed::default();
     for (index, placement) in placements {
         let Some(interface) = &placement.interface else {
             continue;
         };
-        if held.contains(index) {
+        if active.contains(index) {
             desired.addresses.insert((interface.index, placement.address));
         }
         // Every node installs the route in advance, because replies need it right at the takeover.
@@ -44,15 +44,17 @@ pub fn plan_changes(placements: &Placements, held: &BTreeSet<u32>, installed: &I
     let routes = desired.routes.difference(&installed.routes);
     let old_addresses = installed.addresses.difference(&desired.addresses);
     let old_routes = installed.routes.difference(&desired.routes);
-    let mut changes: Vec<Change> = routes.map(|&(at, subnet)| Change::AddRoute(at, subnet)).collect();
+    let mut changes: Vec<Change> = routes
+        .map(|&(ifindex, subnet)| Change::AddRoute(ifindex, subnet))
+        .collect();
     changes.extend(
         desired
             .addresses
             .iter()
-            .map(|&(at, address)| Change::AddAddress(at, address)),
+            .map(|&(ifindex, address)| Change::AddAddress(ifindex, address)),
     );
-    changes.extend(old_addresses.map(|&(at, address)| Change::RemoveAddress(at, address)));
-    changes.extend(old_routes.map(|&(at, subnet)| Change::RemoveRoute(at, subnet)));
+    changes.extend(old_addresses.map(|&(ifindex, address)| Change::RemoveAddress(ifindex, address)));
+    changes.extend(old_routes.map(|&(ifindex, subnet)| Change::RemoveRoute(ifindex, subnet)));
     changes
 }
 
@@ -73,7 +75,7 @@ mod tests {
                 name: String::new(),
                 mac: [0; 6],
                 carrier: true,
-                own_address: None,
+                local_address: None,
                 router: None,
                 route: routed.then(|| IpNet::new(Ipv4Addr::new(10, n, 0, 0).into(), 24).unwrap()),
             };

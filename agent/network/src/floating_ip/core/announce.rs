@@ -95,14 +95,14 @@ fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> [[u8; ARP_FRAME_LEN]; 2] {
 /// Builds an ARP request for `target`. It is unicast to the last known MAC, or else broadcast.
 pub fn arp_request(
     mac: [u8; 6],
-    own: Ipv4Addr,
+    source: Ipv4Addr,
     target: Ipv4Addr,
-    known: Option<[u8; 6]>,
+    cached_mac: Option<[u8; 6]>,
 ) -> [u8; ARP_FRAME_LEN] {
     frame(
-        known.unwrap_or(BROADCAST),
+        cached_mac.unwrap_or(BROADCAST),
         REQUEST,
-        (mac, own),
+        (mac, source),
         (ZERO_MAC, target),
     )
 }

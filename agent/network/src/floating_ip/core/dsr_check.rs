@@ -58,13 +58,13 @@ pub fn build_packet(
 }
 
 /// Verifies a test packet for the node `self_index`, and returns its sender. `packet` starts at the IP header.
-pub fn verify_packet(key: &hmac::Key, own: u32, packet: &[u8]) -> Option<u32> {
+pub fn verify_packet(key: &hmac::Key, self_index: u32, packet: &[u8]) -> Option<u32> {
     let header = usize::from(packet.first()? & 0xf) * 4;
     let payload = packet.get(header + UDP_HEADER_LEN..)?;
-    let (sealed, tag) = payload.get(..SIGNED_LEN + 32)?.split_at(SIGNED_LEN);
-    hmac::verify(key, sealed, tag).ok()?;
-    let number = |at: usize| Some(u32::from_be_bytes(sealed.get(at..at + 4)?.try_into().ok()?));
-    (number(0)? == MAGIC && number(8)? == own)
+    let (signed, tag) = payload.get(..SIGNED_LEN + 32)?.split_at(SIGNED_LEN);
+    hmac::verify(key, signed, tag).ok()?;
+    let number = |at: usize| Some(u32::from_be_bytes(signed.get(at..at + 4)?.try_into().ok()?));
+    (number(0)? == MAGIC && number(8)? == self_index)
         .then(|| number(4))
         .flatten()
 }

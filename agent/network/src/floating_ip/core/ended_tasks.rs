@@ -9,14 +9,14 @@ use crate::core::tables::task_hash;
 
 /// Returns the hashes of the tasks that other nodes must stop using. The managers remove a task from the assignments once they know that it has ended. Tasks that are being stopped count too, because they keep receiving the packets of their connections until they are removed.
 pub fn ended_task_hashes(
-    items: &Assignments,
+    assignments: &Assignments,
     statuses: &BTreeMap<String, TaskStatus>,
-    is_going_down: bool,
+    is_shutting_down: bool,
 ) -> BTreeSet<u64> {
     let running = TaskState::Running as i32;
-    let ended = items.tasks.values().filter(|task| {
+    let ended = assignments.tasks.values().filter(|task| {
         let status = statuses.get(&task.id);
-        is_going_down || status.is_some_and(|status| status.state > running || status.unhealthy)
+        is_shutting_down || status.is_some_and(|status| status.state > running || status.unhealthy)
     });
     ended.map(|task| task_hash(&task.id)).collect()
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use skep_failover::Held;
+use skep_failover::LeaseStatus;
 use skep_model::api::ingress::{AddressStatus, ProviderInfo};
 use skep_model::{Assignments, FloatingIpAssignment, ProviderState};
 
@@ -13,45 +13,49 @@ use crate::core::floating_ips::Placements;
 
 /// Returns one row per floating IP, sorted by the address's text.
 pub fn status_rows(
-    items: &Assignments,
+    assignments: &Assignments,
     placements: &Placements,
-    held: &BTreeMap<u32, Held>,
+    lease_status: &BTreeMap<u32, LeaseStatus>,
 ) -> Vec<AddressStatus> {
-    let name = |node: u32| node_name(items, node).unwrap_or_else(|| format!("node {node}"));
-    let mut rows: Vec<AddressStatus> = items
+    let name = |node: u32| node_name(assignments, node).unwrap_or_else(|| format!("node {node}"));
+    let mut rows: Vec<AddressStatus> = assignments
         .floating_ips
         .values()
-        .map(|item| {
-            let placement = placements.get(&item.index);
+        .map(|assignment| {
+            let placement = placements.get(&assignment.index);
             let interface = placement.and_then(|placement| placement.interface.as_ref());
-            let held = held.get(&item.index);
+            let lease_status = lease_status.get(&assignment.index);
             AddressStatus {
-                address: item.address.to_string(),
-                holder: held.and_then(|held| held.holder).map(name),
-                since: held.and_then(since),
-                reason: held.map(|held| held.reason.text(name)),
-                previous: held.and_then(|held| held.previous).map(name),
+                address: assignment.address.to_string(),
+                holder: lease_status
+                    .and_then(|lease_status| lease_status.holder)
+                    .map(name),
+                since: lease_status.and_then(since),
+                reason: lease_status.map(|lease_status| lease_status.reason.text(name)),
+                previous: lease_status
+                    .and_then(|lease_status| lease_status.previous)
+                    .map(name),
                 interface: interface
-                    .map_or(&item.interface, |interface| &interface.name)
+                    .map_or(&assignment.interface, |interface| &interface.name)
                     .clone(),
-                owners: item.owners.iter().copied().map(name).collect(),
-                epoch: item.epoch,
-                provider: held.and_then(|held| provider(item, held.holder?)),
+                owners: assignment.owners.iter().copied().map(name).collect(),
+                epoch: assignment.epoch,
+                provider: lease_status.and_then(|lease_status| provider(assignment, lease_status.holder?)),
             }
         })
         .collect();
-    rows.sort_by(|one, other| one.address.cmp(&other.address));
+    rows.sort_by(|row, other| row.address.cmp(&other.address));
     rows
 }
 
 /// The provider's status, as the active node reported it. `None` if no owner has an ingress hook.
-fn provider(item: &FloatingIpAssignment, holder: u32) -> Option<ProviderInfo> {
-    if item.provider.is_empty() {
+fn provider(assignment: &FloatingIpAssignment, active_node: u32) -> Option<ProviderInfo> {
+    if assignment.provider.is_empty() {
         return None;
     }
-    let status = item.provider.get(&holder);
+    let status = assignment.provider.get(&active_node);
     let state = match status.map(|status| status.state()) {
-        None if item.owners.contains(&holder) => "no-hook",
+        None if assignment.owners.contains(&active_node) => "no-hook",
         None | Some(ProviderState::Unknown) => "checking",
         Some(ProviderState::Moving) => "moving",
         Some(ProviderState::Assigned) => "assigned",
@@ -64,14 +68,14 @@ fn provider(item: &FloatingIpAssignment, holder: u32) -> Option<ProviderInfo> {
 }
 
 /// The time of the last takeover, in RFC 3339.
-fn since(held: &Held) -> Option<String> {
-    let at = i64::try_from(held.since_unix_ms).ok()?;
+fn since(lease_status: &LeaseStatus) -> Option<String> {
+    let at = i64::try_from(lease_status.since_unix_ms).ok()?;
     Some(Timestamp::from_millisecond(at).ok()?.to_string())
 }
 
 /// Hostname of a node.
-pub fn node_name(items: &Assignments, node: u32) -> Option<String> {
-    let peer = items.peers.values().find(|peer| peer.index == node);
+pub fn node_name(assignments: &Assignments, node: u32) -> Option<String> {
+    let peer = assignments.peers.values().find(|peer| peer.index == node);
     peer.map(|peer| peer.hostname.clone())
 }
 
@@ -113,7 +117,7 @@ mod tests {
 
     #[test]
     fn holders_are_named_and_unknown_ones_left_open() {
-        let held = Held {
+        let held = LeaseStatus {
             holder: Some(2),
             since_unix_ms: 1_700_000_000_123,
             previous: Some(3),

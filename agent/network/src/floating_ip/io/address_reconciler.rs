@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::Liveness;
-use skep_failover::Held;
+use skep_failover::LeaseStatus;
 use skep_host::error_format::chain;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -25,7 +25,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The channels that the task reads.
 pub struct Sources {
     pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
-    pub held: watch::Receiver<Arc<BTreeMap<u32, Held>>>,
+    pub lease_statuses: watch::Receiver<Arc<BTreeMap<u32, LeaseStatus>>>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
     /// Error messages from the sink.
@@ -84,12 +84,12 @@ impl Worker {
         let mut renew = interval(RENEW_INTERVAL);
         renew.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // If a channel closes, its last value stays in force.
-        let mut is_held_open = true;
+        let mut is_leases_open = true;
         let mut is_ingress_open = true;
         let remove = loop {
             tokio::select! {
                 stop = &mut stopped => break stop.unwrap_or(false),
-                changed = self.sources.held.changed(), if is_held_open => is_held_open = changed.is_ok(),
+                changed = self.sources.lease_statuses.changed(), if is_leases_open => is_leases_open = changed.is_ok(),
                 changed = self.sources.local_ingress.changed(), if is_ingress_open => is_ingress_open = changed.is_ok(),
                 Some(fault) = self.sources.errors.recv() => {
                     tracing::warn!(fault, "ingress");
@@ -127,43 +127,45 @@ impl Worker {
                 tracing::warn!(error = %chain(&error), address = %old.address, "holder not forgotten");
             }
         }
-        let held = self.sources.held.borrow_and_update().clone();
-        let mut own = BTreeSet::new();
+        let lease_status = self.sources.lease_statuses.borrow_and_update().clone();
+        let mut active = BTreeSet::new();
         for (&index, placement) in &placements {
-            let Some(held) = held
+            let Some(lease_status) = lease_status
                 .get(&index)
-                .filter(|held| held.holder == Some(self.self_index))
+                .filter(|lease_status| lease_status.holder == Some(self.self_index))
             else {
                 continue;
             };
-            own.insert(index);
+            active.insert(index);
             if !self.own_leases.contains(&index) {
-                tracing::info!(address = %placement.address, reason = %held.reason, "this node holds the address now");
+                tracing::info!(address = %placement.address, reason = %lease_status.reason, "this node holds the address now");
             }
         }
-        for index in self.own_leases.difference(&own) {
+        for index in self.own_leases.difference(&active) {
             if let Some(placement) = placements.get(index) {
-                let reason = held.get(index).map(|held| held.reason.to_string());
+                let reason = lease_status
+                    .get(index)
+                    .map(|lease_status| lease_status.reason.to_string());
                 tracing::info!(address = %placement.address, reason, "this node holds the address no more");
             }
         }
-        (self.placements, self.own_leases) = (placements, own);
+        (self.placements, self.own_leases) = (placements, active);
     }
 
-    async fn reconcile(&self, placements: &Placements, own: &BTreeSet<u32>) {
-        if let Err(error) = self.try_reconcile(placements, own).await {
+    async fn reconcile(&self, placements: &Placements, active: &BTreeSet<u32>) {
+        if let Err(error) = self.try_reconcile(placements, active).await {
             tracing::warn!(error = %chain(&error), "floating IPs on the interfaces");
         }
     }
 
     /// # Errors
     /// The first change that the kernel refused. The other changes are still applied.
-    async fn try_reconcile(&self, placements: &Placements, own: &BTreeSet<u32>) -> Result<(), LinkError> {
+    async fn try_reconcile(&self, placements: &Placements, active: &BTreeSet<u32>) -> Result<(), LinkError> {
         let installed = self.interfaces.installed().await?;
         let mut result = Ok(());
-        for change in plan_changes(placements, own, &installed) {
+        for change in plan_changes(placements, active, &installed) {
             let is_new = match change {
-                Change::AddAddress(at, address) => !installed.addresses.contains(&(at, address)),
+                Change::AddAddress(ifindex, address) => !installed.addresses.contains(&(ifindex, address)),
                 _ => true,
             };
             if is_new {

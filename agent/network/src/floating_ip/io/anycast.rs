@@ -53,7 +53,7 @@ impl AnycastRoutes {
     ///
     /// # Errors
     /// The first request that the kernel refuses.
-    pub async fn sync(&self, wanted: &BTreeSet<Ipv4Addr>) -> Result<(), LinkError> {
+    pub async fn sync(&self, desired: &BTreeSet<Ipv4Addr>) -> Result<(), LinkError> {
         let all = self
             .0
             .route()
@@ -64,11 +64,11 @@ impl AnycastRoutes {
             .try_collect()
             .await
             .map_err(netlink_error("list", "routes"))?;
-        for address in present.difference(wanted) {
+        for address in present.difference(desired) {
             let removed = self.0.route().del(route(*address)).execute().await;
             removed.map_err(netlink_error("remove the anycast route to", &address.to_string()))?;
         }
-        for address in wanted.difference(&present) {
+        for address in desired.difference(&present) {
             let added = self.0.route().add(route(*address)).execute().await;
             added.map_err(netlink_error("add the anycast route to", &address.to_string()))?;
         }

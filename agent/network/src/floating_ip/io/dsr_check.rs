@@ -74,21 +74,21 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), DsrCheckError> {
     loop {
         tick.tick().await;
         let now = start.elapsed();
-        let items = setup.desired.borrow().items.clone();
-        let keys = probe_keys(&items);
+        let assignments = setup.desired.borrow().assignments.clone();
+        let keys = probe_keys(&assignments);
         while let Some(packet) = setup.received.take()? {
             if let Some(node) = keys.open(|key| verify_packet(key, setup.self_index, &packet)) {
                 detector.record_packet(node, now);
             }
         }
         // The test packets are IPv4, so the result stays unknown in an IPv6 swarm.
-        let responsive = &responsive_nodes(setup) & &peers(&items).map(|(node, _)| node).collect();
+        let responsive = &responsive_nodes(setup) & &peers(&assignments).map(|(node, _)| node).collect();
         let (verdict, missing) = detector.evaluate(&responsive, now);
-        let finding = dsr_status(&items, verdict, &missing);
+        let finding = dsr_status(&assignments, verdict, &missing);
         publish(&setup.status, finding);
-        let Some(key) = keys.own() else { continue };
-        for (to, address) in peers(&items).filter(|(node, _)| responsive.contains(node)) {
-            let source = spoofed_source(&items, setup.self_index, to).unwrap_or(address);
+        let Some(key) = keys.signing_key() else { continue };
+        for (to, address) in peers(&assignments).filter(|(node, _)| responsive.contains(node)) {
+            let source = spoofed_source(&assignments, setup.self_index, to).unwrap_or(address);
             let packet = build_packet(key, (setup.self_index, source), (to, address), DEFAULT_PORT);
             let target = SocketAddr::from((address, 0));
             if let Err(error) = outgoing.send_to(&packet, &target.into()) {
@@ -102,16 +102,16 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), DsrCheckError> {
 fn responsive_nodes(setup: &Setup) -> BTreeSet<u32> {
     let alive = setup.alive.borrow().clone();
     let rtt = setup.rtt.borrow().clone();
-    let answering = rtt.keys().copied();
-    answering
+    let probed = rtt.keys().copied();
+    probed
         .filter(|node| alive.get(node).copied().unwrap_or(false))
         .collect()
 }
 
-fn dsr_status(items: &Assignments, verdict: Dsr, missing: &BTreeSet<u32>) -> DsrStatus {
+fn dsr_status(assignments: &Assignments, verdict: Dsr, missing: &BTreeSet<u32>) -> DsrStatus {
     let names: Vec<String> = missing
         .iter()
-        .map(|&node| node_name(items, node).unwrap_or_else(|| format!("node {node}")))
+        .map(|&node| node_name(assignments, node).unwrap_or_else(|| format!("node {node}")))
         .collect();
     let text = match verdict {
         Dsr::Dropped => format!(
@@ -126,11 +126,11 @@ fn dsr_status(items: &Assignments, verdict: Dsr, missing: &BTreeSet<u32>) -> Dsr
     }
 }
 
-fn peers(items: &Assignments) -> impl Iterator<Item = (u32, Ipv4Addr)> {
-    items
+fn peers(assignments: &Assignments) -> impl Iterator<Item = (u32, Ipv4Addr)> {
+    assignments
         .peers
         .values()
-        .filter_map(|peer| match peer_addresses::peer_address(items, peer)? {
+        .filter_map(|peer| match peer_addresses::peer_address(assignments, peer)? {
             IpAddr::V4(address) => Some((peer.index, address)),
             IpAddr::V6(_) => None,
         })
@@ -138,8 +138,8 @@ fn peers(items: &Assignments) -> impl Iterator<Item = (u32, Ipv4Addr)> {
 
 /// Picks a third node's address as the source. A two-node swarm has none, so the caller uses the receiver's
 /// address.
-fn spoofed_source(items: &Assignments, own: u32, to: u32) -> Option<Ipv4Addr> {
-    let mut others = peers(items).filter(|&(node, _)| node != own && node != to);
+fn spoofed_source(assignments: &Assignments, self_index: u32, to: u32) -> Option<Ipv4Addr> {
+    let mut others = peers(assignments).filter(|&(node, _)| node != self_index && node != to);
     others.next().map(|(_, address)| address)
 }
 

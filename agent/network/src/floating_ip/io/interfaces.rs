@@ -138,10 +138,10 @@ fn address_message(ifindex: u32, address: IpAddr) -> AddressMessage {
     };
     message.header.prefix_len = host_prefix_len(address);
     message.header.index = ifindex;
-    let mut life = CacheInfo::default();
-    life.ifa_valid = ADDRESS_LIFETIME_S;
+    let mut lifetime = CacheInfo::default();
+    lifetime.ifa_valid = ADDRESS_LIFETIME_S;
     // The address is deprecated from the start, so that the node's own connections do not use it as their source.
-    life.ifa_preferred = 0;
+    lifetime.ifa_preferred = 0;
     // Duplicate address detection would delay a takeover, and fail while the previous active node still has
     // the address.
     let mut flags = AddressFlags::Noprefixroute;
@@ -150,7 +150,7 @@ fn address_message(ifindex: u32, address: IpAddr) -> AddressMessage {
         AddressAttribute::Local(address),
         AddressAttribute::Address(address),
         AddressAttribute::Flags(flags),
-        AddressAttribute::CacheInfo(life),
+        AddressAttribute::CacheInfo(lifetime),
         AddressAttribute::Protocol(AddressProtocol::Other(ROUTE_PROTOCOL)),
     ];
     message
@@ -189,17 +189,17 @@ fn read_route(message: &RouteMessage) -> Option<(u32, IpNet)> {
         && message
             .attributes
             .contains(&RouteAttribute::Priority(ROUTE_METRIC));
-    let mut at = None;
+    let mut ifindex = None;
     let mut subnet = None;
     for attribute in &message.attributes {
         match attribute {
-            RouteAttribute::Oif(index) => at = Some(*index),
+            RouteAttribute::Oif(index) => ifindex = Some(*index),
             RouteAttribute::Destination(RouteAddress::Inet(address)) => subnet = Some(IpAddr::V4(*address)),
             RouteAttribute::Destination(RouteAddress::Inet6(address)) => subnet = Some(IpAddr::V6(*address)),
             _ => {}
         }
     }
-    is_ours.then_some((at?, IpNet::new(subnet?, length).ok()?))
+    is_ours.then_some((ifindex?, IpNet::new(subnet?, length).ok()?))
 }
 
 fn ignore_errno(result: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink::Error> {

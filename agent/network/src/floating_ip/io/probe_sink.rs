@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use skep_ebpf_loader::Liveness;
 use skep_failover::io::clock::monotonic;
-use skep_failover::{Held, Sink};
+use skep_failover::{LeaseStatus, Sink};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -62,12 +62,12 @@ impl Sink for NodeSink {
 
     fn silent(&mut self, node: u32) {
         self.dead.remove(&node);
-        if let Err(error) = self.liveness.silent(node) {
+        if let Err(error) = self.liveness.mark_agent_down(node) {
             self.report_error(format!("node {node} not marked as silent: {error}"));
         }
     }
 
-    fn lease(&mut self, index: u32, held: &Held, own_until_ns: Option<u64>) {
+    fn lease(&mut self, index: u32, status: &LeaseStatus, own_until_ns: Option<u64>) {
         let local_ingress = self.local_ingress.borrow().clone();
         let Some(placement) = local_ingress.placements.get(&index) else {
             // The managers have removed the address, and the address reconciler has removed it from the
@@ -80,10 +80,11 @@ impl Sink for NodeSink {
             Some(until_ns) => self.renew_lease(index, placement.address, until_ns),
             None => self.end_lease(index),
         }
-        let written = if placement.awaits_provider(held, &self.dead) {
-            self.liveness.hold_in_transit(placement.address, own_until_ns)
+        let written = if placement.awaits_provider(status, &self.dead) {
+            self.liveness.set_in_transit(placement.address, own_until_ns)
         } else {
-            self.liveness.hold(placement.address, held.holder, own_until_ns)
+            self.liveness
+                .set_active_node(placement.address, status.holder, own_until_ns)
         };
         if let Err(error) = written {
             self.report_error(format!("holder of {} not told: {error}", placement.address));
@@ -100,12 +101,12 @@ impl Sink for NodeSink {
             .announced
             .entry(index)
             .or_insert(AnnounceProgress { since: now, count: 0 });
-        let times = progress.count;
+        let previous_count = progress.count;
         // One announcement covers all that are due by now.
         while announcement_delay(progress.count).is_some_and(|after| progress.since + after <= now) {
             progress.count += 1;
         }
-        if progress.count != times {
+        if progress.count != previous_count {
             self.announce(&local_ingress, interface, placement.address);
         }
     }
@@ -115,7 +116,7 @@ impl Sink for NodeSink {
         let interface = local_ingress
             .placements
             .get(&index)
-            .and_then(|home| home.interface.as_ref());
+            .and_then(|placement| placement.interface.as_ref());
         let Some(interface) = interface.filter(|interface| interface.carrier) else {
             return false;
         };

@@ -58,7 +58,7 @@ pub struct Outputs {
     pub problems: watch::Sender<Vec<String>>,
 }
 
-struct Running {
+struct ReconcilerHandle {
     lease: Lease,
     status: ProviderStatus,
     _task: AbortOnDropHandle<()>,
@@ -67,7 +67,7 @@ struct Running {
 /// Runs a task for each lease, so that a slow call delays no other address. The end of a lease cancels its
 /// call.
 pub async fn run(provider: Arc<dyn Provider>, mut leases: watch::Receiver<Leases>, outputs: Outputs) {
-    let mut running: BTreeMap<u32, Running> = BTreeMap::new();
+    let mut running: BTreeMap<u32, ReconcilerHandle> = BTreeMap::new();
     let (reports, mut reported) = mpsc::channel(1);
     loop {
         let mut current = leases.borrow_and_update().clone();
@@ -87,32 +87,34 @@ pub async fn run(provider: Arc<dyn Provider>, mut leases: watch::Receiver<Leases
                     reports: reports.clone(),
                     is_failing: false,
                 };
-                Running {
+                ReconcilerHandle {
                     lease,
                     status: ProviderStatus::default(),
                     _task: AbortOnDropHandle::new(tokio::spawn(reconciler.run())),
                 }
             });
         }
-        let statuses = running.iter().map(|(index, one)| (*index, one.status.clone()));
+        let statuses = running
+            .iter()
+            .map(|(index, entry)| (*index, entry.status.clone()));
         publish(&outputs.statuses, statuses.collect());
         publish(
             &outputs.problems,
-            running.values().filter_map(Running::problem).collect(),
+            running.values().filter_map(ReconcilerHandle::problem).collect(),
         );
         tokio::select! {
             changed = leases.changed() => if changed.is_err() { return },
             () = sleep(SWEEP_INTERVAL), if !running.is_empty() => {}
             Some((index, acquired, status)) = reported.recv() => {
-                if let Some(one) = running.get_mut(&index).filter(|one| one.lease.acquired == acquired) {
-                    one.status = status;
+                if let Some(entry) = running.get_mut(&index).filter(|entry| entry.lease.acquired == acquired) {
+                    entry.status = status;
                 }
             }
         }
     }
 }
 
-impl Running {
+impl ReconcilerHandle {
     fn problem(&self) -> Option<String> {
         let has_failed = self.status.state() == ProviderState::Failed;
         has_failed.then(|| format!("ingress hook for {}: {}", self.lease.address, self.status.detail))

@@ -90,8 +90,8 @@ fn send_requests(
             continue;
         };
         let mac = macs.get(&(interface.index, router)).copied();
-        let own = interface.own_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
-        let frame = arp_request(interface.mac, own, router, mac);
+        let source = interface.local_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
+        let frame = arp_request(interface.mac, source, router, mac);
         if let Err(error) = socket.send(device, &frame) {
             tracing::debug!(error = %chain(&error), %router, "cannot send an ARP request to the router");
         }
@@ -105,16 +105,16 @@ fn receive_replies(
     macs: &mut BTreeMap<(u32, Ipv4Addr), [u8; 6]>,
 ) -> Result<(), RawError> {
     let mut buffer = [0; ARP_FRAME_LEN];
-    while let Some((length, at)) = socket.receive(&mut buffer)? {
+    while let Some((length, ifindex)) = socket.receive(&mut buffer)? {
         let Some((address, mac)) = parse_arp_reply(&buffer[..length]) else {
             continue;
         };
         if routers_to_check(local_ingress)
-            .any(|(interface, router)| interface.index == at && router == address)
+            .any(|(interface, router)| interface.index == ifindex && router == address)
         {
-            macs.insert((at, address), mac);
+            macs.insert((ifindex, address), mac);
             replies.send_modify(|replies| {
-                Arc::make_mut(replies).insert((at, address), Instant::now());
+                Arc::make_mut(replies).insert((ifindex, address), Instant::now());
             });
         }
     }

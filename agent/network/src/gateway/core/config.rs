@@ -12,17 +12,17 @@ use skep_orchestrator::gateway::no_network_error;
 use crate::core::records::ConnectedEndpoint;
 
 /// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `assignments`, unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.
-pub fn build_config(items: &Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Option<Feed> {
-    let gateway = items.gateways.values().next()?;
+pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Option<Feed> {
+    let gateway = assignments.gateways.values().next()?;
     let reach = Reachability {
-        items,
-        connected_networks: connected_networks(items, &gateway.service_id, locals),
-        endpoints: endpoints(items),
+        assignments,
+        connected_networks: connected_networks(assignments, &gateway.service_id, locals),
+        endpoints: endpoints(assignments),
     };
-    let services = items.exposed.values().map(|service| {
+    let services = assignments.exposed.values().map(|service| {
         let id = service.service_id.as_str();
         let network = service.network_id.as_str();
-        let (tasks, obstacle) = match &service.on_host {
+        let (tasks, error) = match &service.on_host {
             Some(on_host) => (host_backends(on_host), on_host.error.clone()),
             None => (
                 reach.tasks(id, network),
@@ -37,16 +37,16 @@ pub fn build_config(items: &Assignments, locals: &BTreeMap<String, ConnectedEndp
             hosts: reach.hosts(&service.hosts),
             bound_middlewares: service.bound_middlewares.clone(),
             bound_load_balancers: service.bound_load_balancers.clone(),
-            tasks: if obstacle.is_empty() { tasks } else { Vec::new() },
+            tasks: if error.is_empty() { tasks } else { Vec::new() },
             vip: reach.vip(id, network),
-            obstacle,
+            obstacle: error,
         }
     });
     Some(Feed {
         settings: gateway.labels.clone(),
         hosts: reach.hosts(&gateway.hosts),
         services: services.collect(),
-        certificates: items
+        certificates: assignments
             .certificates
             .values()
             .map(|certificate| Certificate {
@@ -54,7 +54,7 @@ pub fn build_config(items: &Assignments, locals: &BTreeMap<String, ConnectedEndp
                 pem: String::from_utf8_lossy(&certificate.pem).into_owned(),
             })
             .collect(),
-        challenges: items
+        challenges: assignments
             .challenges
             .values()
             .map(|challenge| Challenge {
@@ -73,7 +73,7 @@ pub fn build_config(items: &Assignments, locals: &BTreeMap<String, ConnectedEndp
 
 /// What the gateway of this node can reach.
 struct Reachability<'a> {
-    items: &'a Assignments,
+    assignments: &'a Assignments,
     connected_networks: BTreeSet<&'a str>,
     endpoints: BTreeMap<(&'a str, &'a str), Vec<Backend>>,
 }
@@ -84,7 +84,7 @@ impl Reachability<'_> {
     }
 
     fn vip(&self, id: &str, network: &str) -> Option<IpAddr> {
-        let service = self.items.services.get(&format!("{network}/{id}"))?;
+        let service = self.assignments.services.get(&format!("{network}/{id}"))?;
         v4(&service.vips).map(Into::into)
     }
 
@@ -96,7 +96,7 @@ impl Reachability<'_> {
         if network.is_empty() {
             return no_network_error(name);
         }
-        match self.items.networks.get(network) {
+        match self.assignments.networks.get(network) {
             Some(network) => format!("the gateway is about to join network {}", network.name),
             None => format!("no address is left for the gateway on the network of service {name}"),
         }
@@ -116,24 +116,24 @@ impl Reachability<'_> {
             None => self.tasks(id, network).iter().map(|task| task.address).collect(),
         });
         let addresses: Vec<IpAddr> = addresses.collect();
-        let mut obstacle = host.error.clone();
-        if obstacle.is_empty() {
-            obstacle = self.unreachable_reason(&host.display_names, network);
+        let mut error = host.error.clone();
+        if error.is_empty() {
+            error = self.unreachable_reason(&host.display_names, network);
         }
-        if obstacle.is_empty() && addresses.is_empty() {
-            obstacle = format!("no task of {} runs", host.display_names);
+        if error.is_empty() && addresses.is_empty() {
+            error = format!("no task of {} runs", host.display_names);
         }
         Host {
             meant: host.display_names.clone(),
             addresses,
-            obstacle,
+            obstacle: error,
         }
     }
 }
 
 /// Networks that a container of the gateway is on.
 fn connected_networks<'a>(
-    items: &'a Assignments,
+    assignments: &'a Assignments,
     gateway: &str,
     locals: &'a BTreeMap<String, ConnectedEndpoint>,
 ) -> BTreeSet<&'a str> {
@@ -141,7 +141,10 @@ fn connected_networks<'a>(
     let locals: BTreeSet<_> = locals
         .map(|local| (local.network_id.as_str(), Some(local.address)))
         .collect();
-    let tasks = items.tasks.values().filter(|task| task.service_id == gateway);
+    let tasks = assignments
+        .tasks
+        .values()
+        .filter(|task| task.service_id == gateway);
     tasks
         .flat_map(|task| &task.networks)
         .filter(|network| locals.contains(&(network.network_id.as_str(), v4(&network.addresses))))
@@ -150,9 +153,13 @@ fn connected_networks<'a>(
 }
 
 /// Tasks and plain containers that accept new requests, keyed by service or attachment id, and by network.
-fn endpoints(items: &Assignments) -> BTreeMap<(&str, &str), Vec<Backend>> {
+fn endpoints(assignments: &Assignments) -> BTreeMap<(&str, &str), Vec<Backend>> {
     let mut all: BTreeMap<_, Vec<Backend>> = BTreeMap::new();
-    for endpoint in items.endpoints.values().filter(|endpoint| !endpoint.draining) {
+    for endpoint in assignments
+        .endpoints
+        .values()
+        .filter(|endpoint| !endpoint.draining)
+    {
         let address = v4(&endpoint.addresses).map(Into::into);
         let Some(address) = address.or_else(|| v6(&endpoint.addresses).map(Into::into)) else {
             continue;

@@ -69,14 +69,14 @@ impl GatewayStats {
         let Some((_, last)) = self.recent.back_mut() else {
             return;
         };
-        for one in counted {
+        for increment in counted {
             let router = RouterKey {
-                service: one.service,
-                name: one.router,
+                service: increment.service,
+                name: increment.router,
             };
             if self.totals.len() < MAX_ROUTERS || self.totals.contains_key(&router) {
-                last.entry(router.clone()).or_default().add(&one.counts);
-                self.totals.entry(router).or_default().add(&one.counts);
+                last.entry(router.clone()).or_default().add(&increment.counts);
+                self.totals.entry(router).or_default().add(&increment.counts);
             }
         }
     }
@@ -114,9 +114,9 @@ fn row(router: &RouterKey, all: &Counts, minute: &Counts) -> Row {
 
 /// Estimates a quantile in seconds, like Prometheus's `histogram_quantile`: durations are assumed to be
 /// spread evenly within a bucket, and are capped at the last bound.
-fn quantile(counts: &Counts, share: f64) -> Option<f64> {
+fn quantile(counts: &Counts, fraction: f64) -> Option<f64> {
     let total = sum(&counts.durations);
-    let rank = share * total as f64;
+    let rank = fraction * total as f64;
     let mut before = 0.0;
     let mut lower = 0.0;
     for (count, upper) in counts.durations.iter().zip(DURATION_BUCKETS.map(seconds)) {

@@ -153,7 +153,7 @@ impl Client {
         if !message.counted.is_empty() {
             let counted = std::mem::take(&mut message.counted);
             let now = monotonic()?;
-            self.stats.send_modify(|tally| tally.add(now, counted));
+            self.stats.send_modify(|stats| stats.add(now, counted));
         }
         Ok(message)
     }

@@ -32,7 +32,7 @@ fn task(id: &str, desired: TaskState) -> TaskAssignment {
 fn desired(tasks: Vec<TaskAssignment>) -> DesiredState {
     DesiredState {
         node_id: "n1".into(),
-        items: Arc::new(tasks.into_iter().map(Assignments::single).collect()),
+        assignments: Arc::new(tasks.into_iter().map(Assignments::single).collect()),
         index: 1,
         complete: true,
     }
@@ -40,7 +40,7 @@ fn desired(tasks: Vec<TaskAssignment>) -> DesiredState {
 
 /// The managers know that these tasks have ended, and keep them in their history.
 fn with_history(mut desired: DesiredState, ids: &[&str]) -> DesiredState {
-    let items = Arc::make_mut(&mut desired.items);
+    let items = Arc::make_mut(&mut desired.assignments);
     for id in ids {
         items.put(EndedTaskAssignment {
             task_id: (*id).to_string(),
@@ -139,7 +139,7 @@ impl Engine {
 
     fn plan(&mut self, desired: &DesiredState) -> Plan {
         self.observed.sync_with_desired(desired, self.now);
-        let tasks = desired.items.tasks.values();
+        let tasks = desired.assignments.tasks.values();
         self.networks = tasks.map(|task| (task.id.clone(), task.network_ids())).collect();
         plan(desired, &self.observed, self.now, 1)
     }
@@ -245,7 +245,7 @@ proptest! {
         engine.interrupted(&second, steps);
         engine.settle(&second);
         prop_assert_eq!(engine.plan(&second), Plan::default());
-        for (id, task) in &second.items.tasks {
+        for (id, task) in &second.assignments.tasks {
             let phase = engine.phases().into_iter().find(|(t, _)| t == id).map(|(_, p)| p);
             let fits = match TaskState::try_from(task.desired_state).unwrap() {
                 // The task never started, or an earlier assignment set already ended it.
@@ -256,7 +256,7 @@ proptest! {
             };
             prop_assert!(fits, "{id} is {phase:?}");
         }
-        let strays = engine.phases().iter().filter(|(id, _)| !second.items.tasks.contains_key(id.as_str())).count();
+        let strays = engine.phases().iter().filter(|(id, _)| !second.assignments.tasks.contains_key(id.as_str())).count();
         prop_assert_eq!(strays, 0);
     }
 
@@ -266,7 +266,7 @@ proptest! {
         let mut engine = Engine::default();
         engine.settle(&set);
         let before = engine.phases();
-        let silent = DesiredState { complete: false, items: Arc::default(), ..set };
+        let silent = DesiredState { complete: false, assignments: Arc::default(), ..set };
         engine.settle(&silent);
         prop_assert_eq!(engine.phases(), before);
     }

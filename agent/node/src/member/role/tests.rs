@@ -198,7 +198,7 @@ async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
         };
         channels
             .desired
-            .send_modify(|desired| desired.items = Arc::new(Assignments::single(worker)));
+            .send_modify(|desired| desired.assignments = Arc::new(Assignments::single(worker)));
     };
     let (entered, ()) = tokio::join!(setup.join_raft(), demote);
     entered.unwrap();

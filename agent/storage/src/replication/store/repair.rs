@@ -100,20 +100,20 @@ fn check(layout: &Layout, check_cancelled: CancelCheck) -> Result<(), Error> {
 /// Drops the damaged part of the history. A state can only be restored through all later ones, so all states
 /// before a damaged one are dropped too.
 fn drop_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
-    let mut kept = Head {
+    let mut new_head = Head {
         oldest: head.number,
         ..head
     };
-    (kept.status.oldest_at, kept.status.history_bytes) = (head.status.changed_at, 0);
-    while kept.oldest > head.oldest {
-        match layout.history_entry(kept.oldest - 1) {
-            Ok(past) => {
-                (kept.oldest, kept.status.oldest_at) = (kept.oldest - 1, past.at);
-                kept.status.history_bytes = kept.status.history_bytes.saturating_add(past.bytes);
+    (new_head.status.oldest_at, new_head.status.history_bytes) = (head.status.changed_at, 0);
+    while new_head.oldest > head.oldest {
+        match layout.history_entry(new_head.oldest - 1) {
+            Ok(entry) => {
+                (new_head.oldest, new_head.status.oldest_at) = (new_head.oldest - 1, entry.at);
+                new_head.status.history_bytes = new_head.status.history_bytes.saturating_add(entry.bytes);
             }
             Err(Error::Damaged(reason)) => {
                 tracing::warn!(reason, "a copy of volumes loses a part of its history");
-                return layout.write_head(&kept).map(|()| kept);
+                return layout.write_head(&new_head).map(|()| new_head);
             }
             Err(error) => return Err(error),
         }

@@ -32,8 +32,8 @@ struct RoleKey {
 }
 
 impl Provider {
-    pub fn new(item: &RepositoryAssignment) -> Provider {
-        if item.key_id.is_empty() {
+    pub fn new(config: &RepositoryAssignment) -> Provider {
+        if config.key_id.is_empty() {
             return Provider::InstanceRole {
                 endpoint: METADATA_ENDPOINT.to_string(),
                 cache: Mutex::default(),
@@ -41,9 +41,9 @@ impl Provider {
         }
         // The signer ignores an empty token.
         Provider::Static(Credentials::new_with_token(
-            &item.key_id,
-            &item.secret_key,
-            &item.session_token,
+            &config.key_id,
+            &config.secret_key,
+            &config.session_token,
         ))
     }
 

@@ -24,7 +24,7 @@ pub enum Verdict {
 }
 
 pub struct LeaseClient {
-    item: LeaseAssignment,
+    assignment: LeaseAssignment,
     run_id: u64,
     /// The newest epoch that the witnesses have granted, in this or an earlier run. Until the first grant, the tasks run without a lease, and no vote counts.
     armed: Option<u64>,
@@ -36,10 +36,10 @@ pub struct LeaseClient {
 }
 
 impl LeaseClient {
-    pub fn new(item: LeaseAssignment, run_id: u64, armed: Option<u64>) -> LeaseClient {
+    pub fn new(assignment: LeaseAssignment, run_id: u64, armed: Option<u64>) -> LeaseClient {
         let (grants, refusals) = Default::default();
         LeaseClient {
-            item,
+            assignment,
             run_id,
             armed,
             grants,
@@ -48,8 +48,8 @@ impl LeaseClient {
         }
     }
 
-    pub fn item(&self) -> &LeaseAssignment {
-        &self.item
+    pub fn assignment(&self) -> &LeaseAssignment {
+        &self.assignment
     }
 
     /// The newest granted epoch. The caller must persist it before reporting it to the managers.
@@ -58,22 +58,22 @@ impl LeaseClient {
     }
 
     /// Applies the lease's assignment from the managers. An older epoch is ignored.
-    pub fn adopt(&mut self, item: &LeaseAssignment) {
-        if item.terms.epoch > self.item.terms.epoch {
+    pub fn adopt(&mut self, assignment: &LeaseAssignment) {
+        if assignment.terms.epoch > self.assignment.terms.epoch {
             self.inherited = self.expires_at();
             self.grants.clear();
             self.refusals.clear();
         }
-        if item.terms.epoch >= self.item.terms.epoch {
-            self.item = item.clone();
+        if assignment.terms.epoch >= self.assignment.terms.epoch {
+            self.assignment = assignment.clone();
         }
     }
 
     pub fn renewal(&self, witness_id: &str, now: Duration) -> Message {
         Message {
             witness_id: witness_id.to_string(),
-            lease_id: self.item.terms.id.clone(),
-            epoch: self.item.terms.epoch,
+            lease_id: self.assignment.terms.id.clone(),
+            epoch: self.assignment.terms.epoch,
             run_id: self.run_id,
             sent_ms: now.as_millis() as u64,
             ..Message::default()
@@ -81,11 +81,11 @@ impl LeaseClient {
     }
 
     pub fn handle_response(&mut self, response: Message, now: Duration) {
-        let epoch = self.item.terms.epoch;
+        let epoch = self.assignment.terms.epoch;
         let is_current = (response.run_id, response.epoch) == (self.run_id, epoch)
             && self.armed.is_none_or(|armed| armed <= epoch);
         match response.kind() {
-            _ if !is_current || !self.item.witnesses.contains_key(&response.witness_id) => {}
+            _ if !is_current || !self.assignment.witnesses.contains_key(&response.witness_id) => {}
             Kind::Renew => {}
             Kind::Refused => drop(self.refusals.insert(response.witness_id)),
             Kind::Granted => {
@@ -103,20 +103,20 @@ impl LeaseClient {
         let mut times: Vec<Duration> = self.grants.values().copied().collect();
         times.sort_by_key(|time| std::cmp::Reverse(*time));
         times
-            .get(self.item.witnesses.len().div_ceil(2).saturating_sub(1))
+            .get(self.assignment.witnesses.len().div_ceil(2).saturating_sub(1))
             .copied()
     }
 
     fn expires_at(&self) -> Option<Duration> {
         // If the machine was paused and its clock stood still, only the refusals reveal that the lease has expired.
-        if self.refusals.len() > self.item.witnesses.len() / 2 {
+        if self.refusals.len() > self.assignment.witnesses.len() / 2 {
             return None;
         }
-        let wait = Duration::from_nanos(self.item.terms.after.unsigned_abs());
-        let own = self
+        let failover_delay = Duration::from_nanos(self.assignment.terms.after.unsigned_abs());
+        let expiry = self
             .renewed_at()
-            .map(|sent| sent + wait.saturating_sub(FREEZE_MARGIN + wait / 100));
-        own.or(self.inherited)
+            .map(|sent| sent + failover_delay.saturating_sub(FREEZE_MARGIN + failover_delay / 100));
+        expiry.or(self.inherited)
     }
 
     /// Whether the tasks are frozen, or soon will be.
@@ -125,7 +125,7 @@ impl LeaseClient {
     }
 
     pub fn verdict(&self, now: Duration) -> Verdict {
-        if self.item.is_lost {
+        if self.assignment.is_lost {
             Verdict::Kill
         } else if self.armed.is_none() || self.expires_at().is_some_and(|until| now < until) {
             Verdict::Run

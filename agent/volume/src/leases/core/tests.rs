@@ -254,7 +254,7 @@ impl Sim {
         if let Some(old) = self.client.as_ref().filter(|_| number == SOURCE) {
             let armed = old.armed().filter(|_| self.bug != Bug::WatchdogForgetsArming);
             self.client = Some(LeaseClient::new(
-                old.item().clone(),
+                old.assignment().clone(),
                 self.chance.next_u64(),
                 armed,
             ));
@@ -376,7 +376,7 @@ impl Sim {
                 let is_current = |id: &str| item.as_ref().is_some_and(|item| item.terms.id == id);
                 self.hosts[to].witness.retain(is_current);
                 self.client
-                    .take_if(|client| to == SOURCE && !is_current(&client.item().terms.id));
+                    .take_if(|client| to == SOURCE && !is_current(&client.assignment().terms.id));
                 if let Some(item) = item.as_ref().filter(|_| to == SOURCE) {
                     self.client
                         .get_or_insert_with(|| LeaseClient::new(item.clone(), index, None))

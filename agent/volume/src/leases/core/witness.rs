@@ -46,13 +46,13 @@ impl Witness {
 
     /// Votes if the managers request it and the lease was not granted for the whole failover delay. Also
     /// refuses a lease that is lost.
-    pub fn vote_if_due(&mut self, item: &LeaseAssignment, now: Duration) {
-        let granted_at = *self.granted_at.entry(item.terms.id.clone()).or_insert(now);
+    pub fn vote_if_due(&mut self, assignment: &LeaseAssignment, now: Duration) {
+        let granted_at = *self.granted_at.entry(assignment.terms.id.clone()).or_insert(now);
         let is_silent =
-            now.saturating_sub(granted_at) >= Duration::from_nanos(item.terms.after.unsigned_abs());
-        if item.is_lost || item.is_vote_wanted && is_silent {
-            let epoch = self.votes.entry(item.terms.id.clone()).or_default();
-            *epoch = item.terms.epoch.max(*epoch);
+            now.saturating_sub(granted_at) >= Duration::from_nanos(assignment.terms.after.unsigned_abs());
+        if assignment.is_lost || assignment.is_vote_wanted && is_silent {
+            let epoch = self.votes.entry(assignment.terms.id.clone()).or_default();
+            *epoch = assignment.terms.epoch.max(*epoch);
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use nix::time::{ClockId, clock_gettime};
 use skep_docker::engine::Engine;
-use skep_docker::engine::backups::service_of;
+use skep_docker::engine::backups::service_id;
 use tokio::net::UdpSocket;
 
 use crate::freezer;
@@ -68,8 +68,8 @@ impl Host for System {
 
     async fn find_freezer_files(&self, lease: &LeaseConfig) -> anyhow::Result<Vec<PathBuf>> {
         self.engine.negotiate().await?;
-        let mut containers = self.engine.writers(lease.folders.clone()).await?;
-        containers.retain(|container| service_of(container).is_some());
+        let mut containers = self.engine.writers(lease.dirs.clone()).await?;
+        containers.retain(|container| service_id(container).is_some());
         freezer::freezer_files_of(&containers).map_err(|error| anyhow!(error.text))
     }
 }

@@ -22,16 +22,19 @@ struct Scripted {
 impl Scripted {
     fn new() -> Scripted {
         let mut lease = LeaseConfig::default();
-        lease.item.terms.after = 60 * SECOND;
-        lease.item.witnesses.insert("witness".into(), "127.0.0.1".into());
+        lease.assignment.terms.after = 60 * SECOND;
+        lease
+            .assignment
+            .witnesses
+            .insert("witness".into(), "127.0.0.1".into());
         let host = Scripted {
             log: Timeline::new(),
             folder: tempfile::tempdir().unwrap(),
-            key: key_for(&lease.item.terms, "witness"),
+            key: key_for(&lease.assignment.terms, "witness"),
             response: RefCell::default(),
         };
         let mut config = WatchdogConfig::for_current_version(Path::new(""));
-        config.leases.insert(lease.item.terms.id.clone(), lease);
+        config.leases.insert(lease.assignment.terms.id.clone(), lease);
         host.files().write_config(&config).unwrap();
         fs::write(host.freezer(), "0").unwrap();
         host

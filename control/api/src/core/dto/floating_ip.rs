@@ -9,7 +9,7 @@ use super::format_time;
 
 /// Returns all floating IPs, in order of creation.
 pub fn addresses(state: &ClusterState) -> Vec<AddressInfo> {
-    let behind = ServiceIndex::new(state);
+    let service_index = ServiceIndex::new(state);
     let mut records: Vec<&FloatingIp> = state.floating_ips.values().map(|a| &**a).collect();
     records.sort_by_key(|a| a.index);
     let names = |indexes: &[u32]| indexes.iter().map(|i| node_name_by_index(state, *i)).collect();
@@ -28,7 +28,7 @@ pub fn addresses(state: &ClusterState) -> Vec<AddressInfo> {
         } else {
             node_name_by_index(state, a.moved_to)
         },
-        services: behind.dedicated_services(a).iter().map(service).collect(),
+        services: service_index.dedicated_services(a).iter().map(service).collect(),
         created_at: format_time(a.meta.created_at),
         updated_at: format_time(a.meta.updated_at),
     };

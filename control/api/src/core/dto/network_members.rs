@@ -26,8 +26,8 @@ pub fn add(state: &ClusterState, network: &Network, verbose: bool, response: &mu
 /// Counts the used or reserved addresses of each subnet, and the available ones. Quarantined addresses count
 /// as available.
 pub fn status(state: &ClusterState, network: &Network) -> Value {
-    let mut book = AddressAllocator::new(state, Timestamp::MAX);
-    let subnets = book.usage(network).into_iter().map(|usage| {
+    let mut allocator = AddressAllocator::new(state, Timestamp::MAX);
+    let subnets = allocator.usage(network).into_iter().map(|usage| {
         let status = json!({"IPsInUse": usage.used, "DynamicIPsAvailable": usage.free});
         (usage.subnet, status)
     });

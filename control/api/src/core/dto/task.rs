@@ -74,7 +74,7 @@ struct NetworkAttachment {
 
 /// Whether the filter `desired-state` accepts this value. `allocated` exists only in the API.
 pub fn is_task_state(text: &str) -> bool {
-    text == "allocated" || TaskState::VARIANTS.iter().any(|(_, word)| *word == text)
+    text == "allocated" || TaskState::VARIANTS.iter().any(|(_, name)| *name == text)
 }
 
 /// Builds a task's JSON. Omits attachments whose network has been removed.
@@ -136,11 +136,11 @@ fn message(state: &ClusterState, task: &skep_model::Task) -> String {
     if task.node_id.is_empty() || task.volume_node.is_empty() || task.volume_node == task.node_id {
         return message.clone();
     }
-    let left = state
+    let data_node = state
         .nodes
         .get(&task.volume_node)
         .map_or("a node that was removed", |node| node_name(node));
-    format!("{message} (the data of its local volumes is on {left}, which the task left)")
+    format!("{message} (the data of its local volumes is on {data_node}, which the task left)")
 }
 
 #[cfg(test)]

@@ -74,8 +74,8 @@ struct Round {
 pub async fn dispatch(dispatcher: Arc<Dispatcher>, mut state: watch::Receiver<Arc<ClusterState>>) {
     let mut feed = Feed::default();
     loop {
-        let now = state.borrow_and_update().clone();
-        let round = feed.run_round(&dispatcher, now).await;
+        let current = state.borrow_and_update().clone();
+        let round = feed.run_round(&dispatcher, current).await;
         let pause = PAUSE_PER_SESSION * round.sessions + PAUSE_PER_MESSAGE * round.messages;
         if pause >= MIN_PAUSE {
             sleep(pause.min(MAX_PAUSE)).await;
@@ -181,12 +181,12 @@ impl Feed {
             message.applies_to = sent.index;
             message.changes = sent.view.changes_to(&view);
         } else {
-            let kept = self.catalog.cached_peers(&dispatcher.peers_digest(subscriber));
+            let cached_peers = self.catalog.cached_peers(&dispatcher.peers_digest(subscriber));
             message.set_kind(AssignmentsKind::Complete);
-            message.keeps_peers = kept.is_some();
-            message.changes = kept.unwrap_or_default().changes_to(&view);
+            message.keeps_peers = cached_peers.is_some();
+            message.changes = cached_peers.unwrap_or_default().changes_to(&view);
         }
-        let began = sent.map_or_else(Instant::now, |sent| sent.started_at);
+        let started_at = sent.map_or_else(Instant::now, |sent| sent.started_at);
         let (message, sent_index) = match sent {
             Some(sent) if message.changes.is_empty() => (None, sent.index),
             _ => (Some(message), index),
@@ -198,7 +198,7 @@ impl Feed {
                 SentAssignments {
                     view,
                     index: sent_index,
-                    started_at: began,
+                    started_at,
                 },
             );
         } else {
@@ -227,13 +227,13 @@ impl Dispatcher {
 
     fn subscribers(&self) -> Vec<Subscriber> {
         let inner = self.inner.lock();
-        let listeners = inner.sessions.iter().map(|(node_id, session)| Subscriber {
+        let subscribers = inner.sessions.iter().map(|(node_id, session)| Subscriber {
             node_id: node_id.clone(),
             session: session.id,
             applied_index: session.progress.applied_index(),
             has_capacity: session.messages.capacity() > 0,
         });
-        listeners.collect()
+        subscribers.collect()
     }
 
     /// The digest in the session's first status. Empty if the session has ended.

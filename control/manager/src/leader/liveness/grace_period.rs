@@ -80,8 +80,8 @@ pub struct LateNodes {
 impl LateNodes {
     /// `late` holds the ids of all nodes that are late now.
     pub fn update(&mut self, late: &[&String]) {
-        let now = u32::try_from(late.len().saturating_sub(1)).unwrap_or(u32::MAX);
-        let peak = |id: &String| self.others.get(id).map_or(now, |before| now.max(*before));
+        let count = u32::try_from(late.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        let peak = |id: &String| self.others.get(id).map_or(count, |before| count.max(*before));
         self.others = late.iter().map(|id| (id.to_string(), peak(id))).collect();
     }
 

@@ -161,11 +161,11 @@ impl Shared {
             let mut meta = transaction
                 .open_table(META)
                 .map_err(database_error("open the meta table"))?;
-            let birth = meta
+            let identity = meta
                 .get(IDENTITY)
                 .map_err(database_error("read the birth record"))?
                 .map(|v| v.value().to_vec());
-            match birth {
+            match identity {
                 Some(bytes) => {
                     self.sealer.unseal(IDENTITY, 0, &bytes)?;
                 }

@@ -60,11 +60,12 @@ impl LogStore {
     /// Prepares the vote at startup, before the Raft core reads it. `recorded` is a vote that this manager is known to have cast, even if the store lacks it.
     ///
     /// A former leader restarts as a follower. It may have lost entries that it sent before they reached its own disk, and would write different ones under the same ids. Blocking.
-    pub fn step_down(&self, raft_id: u64, known: Option<Vote>) -> Result<(), LogError> {
+    pub fn step_down(&self, raft_id: u64, recorded: Option<Vote>) -> Result<(), LogError> {
         let stored = self.vote()?;
-        let higher = known.filter(|known| stored.is_none_or(|stored| known.leader_id > stored.leader_id));
-        let led = stored.filter(|vote| vote.committed && vote.leader_id.node_id == raft_id);
-        let vote = higher.or(led.map(|vote| Vote::new(vote.leader_id.term, raft_id)));
+        let higher =
+            recorded.filter(|recorded| stored.is_none_or(|stored| recorded.leader_id > stored.leader_id));
+        let leader_vote = stored.filter(|vote| vote.committed && vote.leader_id.node_id == raft_id);
+        let vote = higher.or(leader_vote.map(|vote| Vote::new(vote.leader_id.term, raft_id)));
         match vote {
             Some(vote) => write_now(&self.shared, &vote, None),
             None => Ok(()),

@@ -30,11 +30,11 @@ impl Sizes {
     /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they
     /// already fit.
     pub(super) fn excess(&self, end: u64, limit: u64) -> Option<u64> {
-        let mut kept = 0;
+        let mut total = 0;
         let mut newest_first = self.0.range(..=end).rev();
         let too_much = newest_first.find(|(_, bytes)| {
-            kept += **bytes;
-            kept > limit
+            total += **bytes;
+            total > limit
         });
         too_much.map(|(index, _)| *index)
     }

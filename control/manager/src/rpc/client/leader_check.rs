@@ -56,12 +56,20 @@ impl LeaderLookup for RpcLeaderLookup {
         let mut addresses = self.credentials.managers.borrow().addresses.clone();
         addresses.shuffle(&mut rand::rng());
         let cached = self.cached.lock();
-        addresses.sort_by_key(|address| cached.as_ref().is_none_or(|(known, _)| known != address));
+        addresses.sort_by_key(|address| {
+            cached
+                .as_ref()
+                .is_none_or(|(cached_address, _)| cached_address != address)
+        });
         addresses
     }
 
     async fn leader(&self, address: &str) -> Option<String> {
-        let cached = self.cached.lock().take().filter(|(known, _)| known == address);
+        let cached = self
+            .cached
+            .lock()
+            .take()
+            .filter(|(cached_address, _)| cached_address == address);
         let channel = match cached {
             Some((_, channel)) => channel,
             // A bulk channel sends no pings, so the cached connection costs almost nothing.

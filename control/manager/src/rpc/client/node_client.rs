@@ -79,45 +79,48 @@ impl NodeClient {
     where
         F: Future<Output = Result<Option<T>, Status>>,
     {
-        let end = Instant::now() + deadline;
-        let mut last = NO_MANAGER.to_string();
+        let expires_at = Instant::now() + deadline;
+        let mut last_error = NO_MANAGER.to_string();
         loop {
             let mut managers = self.credentials.managers.borrow().addresses.clone();
             managers.shuffle(&mut rand::rng());
             for address in managers {
-                let left = end.saturating_duration_since(Instant::now());
-                if left.is_zero() {
-                    return Err(ClientError::Unreachable { last });
+                let remaining = expires_at.saturating_duration_since(Instant::now());
+                if remaining.is_zero() {
+                    return Err(ClientError::Unreachable { last: last_error });
                 }
                 let channel = match self.dialer.channel(&address, ANY_MANAGER) {
                     Ok(channel) => channel,
                     Err(error) => {
-                        last = error.to_string();
+                        last_error = error.to_string();
                         continue;
                     }
                 };
-                match tokio::time::timeout(left, call(channel, request_with_timeout(request.clone(), left)))
-                    .await
+                match tokio::time::timeout(
+                    remaining,
+                    call(channel, request_with_timeout(request.clone(), remaining)),
+                )
+                .await
                 {
                     Ok(Ok(Some(response))) => return Ok(response),
-                    Ok(Ok(None)) => last = format!("{address} does not lead"),
+                    Ok(Ok(None)) => last_error = format!("{address} does not lead"),
                     Ok(Err(status))
                         if matches!(status.code(), Code::Unavailable | Code::PermissionDenied) =>
                     {
-                        last = format!("{address}: {}", describe_status(&status));
+                        last_error = format!("{address}: {}", describe_status(&status));
                     }
-                    Ok(Err(status)) if Instant::now() < end => {
-                        last = format!("{address}: {}", describe_status(&status));
-                        return Err(ClientError::Unreachable { last });
+                    Ok(Err(status)) if Instant::now() < expires_at => {
+                        last_error = format!("{address}: {}", describe_status(&status));
+                        return Err(ClientError::Unreachable { last: last_error });
                     }
-                    _ if last == NO_MANAGER => last = format!("{address} did not answer in time"),
+                    _ if last_error == NO_MANAGER => last_error = format!("{address} did not answer in time"),
                     // The deadline cut this attempt short, so keep the previous error, which is more
                     // informative.
-                    _ => last = format!("{last}; then {address} did not answer in time"),
+                    _ => last_error = format!("{last_error}; then {address} did not answer in time"),
                 }
             }
-            if Instant::now() + RETRY_DELAY >= end {
-                return Err(ClientError::Unreachable { last });
+            if Instant::now() + RETRY_DELAY >= expires_at {
+                return Err(ClientError::Unreachable { last: last_error });
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -212,14 +215,14 @@ impl NodeClient {
     pub async fn verify_identity(&self, identity: &Identity) -> Result<(), ClientError> {
         let credentials = Credentials {
             identity: watch::Sender::new(identity.clone()).subscribe(),
-            own_manager: None,
+            local_manager: None,
             ..self.credentials.clone()
         };
-        let proving = NodeClient::new(credentials);
-        let proven = proving.call(CALL_TIMEOUT, (), |channel, request| async {
+        let client = NodeClient::new(credentials);
+        let verified = client.call(CALL_TIMEOUT, (), |channel, request| async {
             Ok(Some(CaClient::new(channel).verify(request).await?))
         });
-        proven.await.map(|_| ())
+        verified.await.map(|_| ())
     }
 
     /// Streams a log to the manager that requested it, until the log ends or the manager closes the stream. A

@@ -45,10 +45,10 @@ impl JoinLimiter {
     ) -> Result<(), Duration> {
         self.sources.retain(|_, until| *until > now);
         self.tokens.retain(|_, until| *until > now);
-        let of_source = advance(&PER_SOURCE, self.sources.get(&source), now)?;
-        let of_token = advance(&PER_TOKEN, self.tokens.get(token), now)?;
-        self.sources.insert(source, of_source);
-        self.tokens.insert(token.to_string(), of_token);
+        let source_until = advance(&PER_SOURCE, self.sources.get(&source), now)?;
+        let token_until = advance(&PER_TOKEN, self.tokens.get(token), now)?;
+        self.sources.insert(source, source_until);
+        self.tokens.insert(token.to_string(), token_until);
         Ok(())
     }
 }

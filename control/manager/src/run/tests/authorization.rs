@@ -159,12 +159,12 @@ impl Node {
 
     /// Simulates a node that has been off since its last certificate expired.
     async fn last_certificate_ends(&self, identity: &Identity) -> Identity {
-        let names = identity.names().unwrap();
+        let names = identity.claims().unwrap();
         let ended = signed(&self.authority(), &names.subject, &identity.root_pem, 100);
         let report = ReportNode {
             id: identity.node_id.clone(),
             renewed: Some(RenewedKeys {
-                key: ended.names().unwrap().key,
+                key: ended.claims().unwrap().key,
                 previous_key: names.key,
             }),
             ..Default::default()
@@ -208,7 +208,7 @@ async fn all_callers() -> (Node, Node, Vec<Identity>) {
 
     let worker = one.join_worker().await;
     let another_root = Authority::generate().unwrap();
-    let subject = worker.names().unwrap().subject;
+    let subject = worker.claims().unwrap().subject;
     let foreign = signed(&another_root, &subject, &worker.root_pem, 0);
     let stranger = Subject {
         node_id: object_id(rand::random()),
@@ -230,7 +230,7 @@ async fn all_callers() -> (Node, Node, Vec<Identity>) {
     .await;
     let of_manager = manager.running.identity.clone();
     let ended = one.last_certificate_ends(&of_manager).await;
-    let subject = one.join_worker().await.names().unwrap().subject;
+    let subject = one.join_worker().await.claims().unwrap().subject;
     let replaced = signed(&one.authority(), &subject, &worker.root_pem, 100);
     let callers = vec![
         foreign,

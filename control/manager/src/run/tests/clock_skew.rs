@@ -22,7 +22,7 @@ impl NodeView {
         NodeView {
             credentials: Credentials {
                 identity: identity.subscribe(),
-                own_manager: None,
+                local_manager: None,
                 managers: watch::Sender::new(managers).subscribe(),
                 clock: clock.clone(),
             },
@@ -46,7 +46,7 @@ impl NodeView {
     /// a correct clock.
     async fn renews_at(&self, address: &str) -> Identity {
         let renewed = self.at(address).renew().await.unwrap();
-        let names = renewed.names().unwrap();
+        let names = renewed.claims().unwrap();
         let now = Clock::default().now_s();
         assert!(
             names.issued.abs_diff(now) < 600,
@@ -100,7 +100,7 @@ async fn one_clock_that_is_wrong_cuts_nobody_off() {
             }
             let mut session = start_session(SessionConfig {
                 credentials: worker.credentials.clone(),
-                hello: hello(),
+                status: hello(),
             });
             next_assignments(&mut session).await;
         }
@@ -129,7 +129,7 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
     let mut nodes = Vec::new();
     for (directory, listen) in stopped {
         let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
-        assert!(identity.names().unwrap().not_after < later.now_s());
+        assert!(identity.claims().unwrap().not_after < later.now_s());
         let config = ManagerConfig {
             clock: later.clone(),
             ..facts.manager_config(directory.path(), identity, None)
@@ -147,7 +147,7 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
     for identity in identities.chain([worker]) {
         let outlook = NodeView::new(&identity, managers.clone(), &later);
         let renewed = outlook.at(&nodes[2].listen.to_string()).renew().await.unwrap();
-        assert!(renewed.names().unwrap().not_after > later.now_s());
+        assert!(renewed.claims().unwrap().not_after > later.now_s());
         outlook
             .at(&nodes[0].listen.to_string())
             .verify_identity(&renewed)
@@ -170,7 +170,7 @@ async fn the_old_certificate_counts_until_the_new_one_is_used() {
     }
     let keys = |identity: &Identity| {
         let record = node.record(&old.node_id);
-        let key = identity.names().unwrap().key;
+        let key = identity.claims().unwrap().key;
         (record.key == key, record.previous_key == key)
     };
     assert_eq!((keys(&renewed), keys(&old)), ((true, false), (false, true)));
@@ -210,7 +210,7 @@ async fn a_clock_that_is_wrong_is_told() {
         ids.push(joined.identity.node_id.clone());
         sessions.push(start_session(SessionConfig {
             credentials: NodeView::new(&joined.identity, joined.managers, clock).credentials,
-            hello: hello(),
+            status: hello(),
         }));
     }
     let told = || {

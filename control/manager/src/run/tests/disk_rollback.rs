@@ -237,7 +237,7 @@ fn listen_to(handle: SessionHandle) -> (watch::Receiver<u64>, tokio::task::JoinH
         // The session ends with its sender.
         let _sender = sender;
         while let Some(event) = events.recv().await {
-            if let SessionEvent::Seen(seen) = event {
+            if let SessionEvent::CommitProof(seen) = event {
                 heard.send_replace(seen.index);
             }
         }

@@ -65,7 +65,7 @@ async fn a_newcomer_votes_only_when_it_has_caught_up() {
     // The joining manager crashes, and the leader cleans up.
     entering.abort();
     until("it is taken out", || {
-        one.running.lead.joins.age_joins();
+        one.running.leader_runner.joins.age_joins();
         one.members() == (vec![1], vec![]) && one.record(&two_id).manager_address.is_empty()
     })
     .await;

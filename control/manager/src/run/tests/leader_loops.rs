@@ -31,7 +31,7 @@ impl FakeNode {
     async fn step(&mut self) {
         let assignments = next_assignments(&mut self.handle).await;
         match assignments.kind() {
-            AssignmentsKind::Complete if assignments.keeps_peers => self.items = self.items.kept_peers(),
+            AssignmentsKind::Complete if assignments.keeps_peers => self.items = self.items.cached_peers(),
             AssignmentsKind::Complete => self.items = Assignments::default(),
             AssignmentsKind::Incremental => assert_eq!(assignments.applies_to, self.at),
         }
@@ -322,13 +322,13 @@ async fn a_greeting_that_changes_while_the_session_opens_reaches_the_leader() {
             managers: known,
             ..credentials(&joined.identity, Vec::new())
         },
-        hello: hello(),
+        status: hello(),
     });
     let changed = NodeStatus {
         message: "the disk is full".to_string(),
         ..hello()
     };
-    handle.sender.send(NodeMessage::Hello(changed)).await.unwrap();
+    handle.sender.send(NodeMessage::Status(changed)).await.unwrap();
     managers.send_replace(joined.managers.clone());
     until("the leader has the new greeting", || {
         let state = one.running.manager.state().borrow().clone();

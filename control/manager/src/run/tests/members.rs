@@ -156,7 +156,7 @@ async fn a_manager_that_died_a_moment_ago_does_not_count() {
     })
     .await;
     for node in [&one, &two] {
-        assert_eq!(node.running.manager.find_led_peer().await, None);
+        assert_eq!(node.running.manager.find_peer_with_leader().await, None);
     }
     stuck.abort();
     stop_all([one, two, three]).await;

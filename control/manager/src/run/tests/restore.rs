@@ -36,7 +36,7 @@ async fn restore_at(
         data_path_address: "127.0.0.1".to_string(),
         manager_address: listen.to_string(),
         description: NodeDescription::default(),
-        newest_level: feature_level::LATEST,
+        max_level: feature_level::LATEST,
     };
     crate::restore(directory, backup, listen, &host, clock.clone()).await
 }
@@ -48,7 +48,7 @@ fn credentials_of(identity: &Identity, roster: Roster, clock: &Clock) -> Credent
     };
     Credentials {
         identity: watch::Sender::new(identity.clone()).subscribe(),
-        own_manager: None,
+        local_manager: None,
         managers: watch::Sender::new(managers).subscribe(),
         clock: clock.clone(),
     }
@@ -96,7 +96,7 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
     let roster = skep_orchestrator::authorization::roster(&state_of(&new));
     assert_eq!(roster.managers.len(), 1);
     assert!(
-        skep_orchestrator::authorization::check_manager(&roster, &lost.names().unwrap(), 0).is_err(),
+        skep_orchestrator::authorization::check_manager(&roster, &lost.claims().unwrap(), 0).is_err(),
         "the lost host is no manager"
     );
     clock.set_ahead(0);

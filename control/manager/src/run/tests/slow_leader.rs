@@ -34,11 +34,11 @@ async fn a_session_outlasts_a_leader_that_answers_no_ping_for_a_while() {
     let mut handle = open_session(&identity, vec![address]);
     assert!(matches!(next(&mut handle).await, SessionEvent::Connected { .. }));
     stall.send(Duration::from_secs(4)).await.unwrap();
-    // The leader sends `Seen` every five seconds. The second one was sent after the stall began.
+    // The leader sends `CommitProof` every five seconds. The second one was sent after the stall began.
     let mut seen = 0;
     while seen < 2 {
         match next(&mut handle).await {
-            SessionEvent::Seen(_) => seen += 1,
+            SessionEvent::CommitProof(_) => seen += 1,
             SessionEvent::Disconnected { reason } => panic!("{reason}"),
             _ => {}
         }

@@ -46,7 +46,7 @@ impl Session<'_> {
 
 impl Node {
     fn dispatcher(&self) -> &Dispatcher {
-        &self.running.lead.dispatcher
+        &self.running.leader_runner.dispatcher
     }
 
     fn message_of(&self, node_id: &str) -> String {
@@ -214,7 +214,7 @@ async fn a_manager_that_stops_in_its_term_ends_its_sessions() {
     let one = calm_leader().await;
     let worker = one.join_worker().await.node_id;
     let ended = one.session(&worker).unwrap().opened.ended;
-    let lead = one.running.lead.clone();
+    let lead = one.running.leader_runner.clone();
     stop_all([one]).await;
     until("the session ends", || ended.is_cancelled()).await;
     assert_eq!(lead.dispatcher.leader_since(), None);
@@ -243,7 +243,7 @@ async fn greetings_of_one_batch_are_recorded_in_their_order() {
     }
     drop(sender);
     let proposer = one.running.proposer.clone();
-    let dispatcher = one.running.lead.dispatcher.clone();
+    let dispatcher = one.running.leader_runner.dispatcher.clone();
     reports::propose(proposer, dispatcher, Arc::new(Mutex::new(news))).await;
     assert_eq!(one.message_of(&worker), "a");
     stop_all([one]).await;
@@ -301,7 +301,7 @@ async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
 #[skep_sim_kernel::test]
 async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
     let one = calm_leader().await;
-    let joins = &one.running.lead.joins;
+    let joins = &one.running.leader_runner.joins;
     let worker = one.join_worker().await.node_id;
     for node_id in ["unknown", worker.as_str()] {
         let joined = joins.join(node_id, Some("127.0.0.1:1")).await;
@@ -317,7 +317,7 @@ async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
 #[skep_sim_kernel::test]
 async fn the_last_manager_is_never_taken_out_and_a_worker_that_leaves_loses_its_session() {
     let one = calm_leader().await;
-    let members = &one.running.lead.members;
+    let members = &one.running.leader_runner.members;
     let worker = one.join_worker().await.node_id;
     let removed = members.remove_member(one.running.raft_id).await;
     assert!(matches!(removed, Err(MemberError::LastManager)), "{removed:?}");

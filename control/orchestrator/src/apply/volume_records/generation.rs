@@ -59,7 +59,7 @@ pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &str,
             mounts.any(|mount| mount.follows_slot && mount.name == *name)
                 && lookup::slot_volumes(state, task)
                     .iter()
-                    .all(|own| own.name != *name)
+                    .all(|other| other.name != *name)
         };
         let users: Vec<String> = tasks.into_iter().filter(follows).map(local::user_of).collect();
         let id = create(state, at, node_id, name);
@@ -73,7 +73,7 @@ pub fn add_user(state: &mut ClusterState, id: &str, user: &str) {
     let Some(record) = state
         .volumes
         .get(id)
-        .filter(|record| !record.users.iter().any(|own| own == user))
+        .filter(|record| !record.users.iter().any(|existing| existing == user))
     else {
         return;
     };
@@ -91,9 +91,11 @@ pub fn add_user(state: &mut ClusterState, id: &str, user: &str) {
 
 /// Removes the user from its volumes of that name.
 pub fn remove_user(state: &mut ClusterState, name: &str, user: &str) {
-    let own = local::used_by(state, user).filter(|record| record.name == name);
-    for id in own.map(|record| record.id.clone()).collect::<Vec<_>>() {
-        update(state, &id, |record| record.users.retain(|own| own != user));
+    let existing = local::used_by(state, user).filter(|record| record.name == name);
+    for id in existing.map(|record| record.id.clone()).collect::<Vec<_>>() {
+        update(state, &id, |record| {
+            record.users.retain(|existing| existing != user)
+        });
     }
 }
 

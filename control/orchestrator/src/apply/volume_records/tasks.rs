@@ -20,8 +20,8 @@ pub fn on_created(state: &mut ClusterState, task: &mut Task) {
     }
     let user = local::user_of(task);
     if task.volume_node.is_empty() {
-        let own = lookup::slot_volumes(state, task).into_iter();
-        let released = own.filter(|record| may_leave_behind(state, task, record));
+        let slot_records = lookup::slot_volumes(state, task).into_iter();
+        let released = slot_records.filter(|record| may_leave_behind(state, task, record));
         for name in released.map(|record| record.name.clone()).collect::<Vec<_>>() {
             remove_user(state, &name, &user);
         }
@@ -99,7 +99,7 @@ fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &str, na
         follows(task)
             && lookup::slot_volumes(state, task)
                 .iter()
-                .all(|own| own.name != name)
+                .all(|other| other.name != name)
     });
     let users: Vec<String> = readers.map(|task| local::user_of(task)).collect();
     let id = create(state, at, node_id, name);

@@ -54,7 +54,7 @@ pub fn reconcile<'a>(
 
 /// Handles stray tasks. A stray task began before the service had a schedule, so it belongs to no run. If a stray task would never end by itself, this function shuts it down. The other stray tasks may finish. Returns whether any stray task is still running.
 fn handle_strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
-    let mut any = false;
+    let mut any_running = false;
     for task in slots.values().flatten().filter(|t| occupies_slot(t)) {
         if task.job_iteration.is_some_and(|i| running.contains(&i)) {
             continue;
@@ -62,18 +62,18 @@ fn handle_strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u6
         let policy = task.spec.restart.as_ref().map(RestartPolicy::condition);
         let ends = task.job_iteration.is_some() || policy == Some(RestartCondition::None);
         if ends && restart::replace_reason(round, task).is_none() {
-            any = true;
+            any_running = true;
         } else {
             round.set_desired_state(task, TaskState::Shutdown);
         }
     }
-    any
+    any_running
 }
 
 fn end_of_run(service: &Service, iteration: u64, progress: &Progress) -> RunService {
     let (state, text) = match progress.failed.as_slice() {
         [] => (RunState::Complete, String::new()),
-        [one] => (RunState::Failed, failure_reason(one).to_string()),
+        [task] => (RunState::Failed, failure_reason(task).to_string()),
         [first, ..] => {
             let count = progress.failed.len();
             (

@@ -39,27 +39,27 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
     if update.begin_or_abort(round) {
         return;
     }
-    for ((key, fate), node) in states.into_iter().zip(nodes.into_values()) {
+    for ((key, slot_status), node) in states.into_iter().zip(nodes.into_values()) {
         let slot = tasks_at(slots, key);
-        if let SlotState::Kept(task) | SlotState::Replaced(task, _) = fate {
+        if let SlotState::Unchanged(task) | SlotState::Replaced(task, _) = slot_status {
             slot::shut_down_others(round, slot, task);
         }
         let gets_no_task =
             is_paused(node) && !imported_services::is_pinned(round.state, service, key, round.now);
-        match fate {
+        match slot_status {
             SlotState::Finished(task) => round.set_desired_state(task, TaskState::Shutdown),
             SlotState::Replaced(task, _) if gets_no_task => {
                 round.set_desired_state(task, TaskState::Shutdown)
             }
             _ if gets_no_task => {}
-            SlotState::Kept(task) if missed_update(service, slot, task, node) => {
+            SlotState::Unchanged(task) if missed_update(service, slot, task, node) => {
                 replace(round, service, slot, task, ReplaceReason::Outdated, false)
             }
-            SlotState::Kept(_) => {}
+            SlotState::Unchanged(_) => {}
             SlotState::Replaced(task, _) if update.is_in_batch(task) => {}
-            SlotState::Replaced(task, leaving) => {
+            SlotState::Replaced(task, reason) => {
                 let by_update = update.is_due(round, slot, task);
-                replace(round, service, slot, task, leaving, by_update)
+                replace(round, service, slot, task, reason, by_update)
             }
             SlotState::Vacant => update.fill(round, slot, key),
         }
@@ -98,13 +98,13 @@ fn update_participants<'a>(
     nodes: &BTreeMap<&'a str, &'a Node>,
     states: &BTreeMap<SlotKey<'a>, SlotState<'a>>,
 ) -> BTreeMap<SlotKey<'a>, SlotState<'a>> {
-    let follows = |node: &Node, state: &SlotState| match state {
+    let participates = |node: &Node, state: &SlotState| match state {
         _ if !is_paused(node) => true,
-        SlotState::Kept(task) => is_up_to_date(service, task, Some(node)),
+        SlotState::Unchanged(task) => is_up_to_date(service, task, Some(node)),
         _ => false,
     };
     let all = states.iter().zip(nodes.values());
-    all.filter(|((_, state), node)| follows(node, state))
+    all.filter(|((_, state), node)| participates(node, state))
         .map(|((key, state), _)| (*key, *state))
         .collect()
 }

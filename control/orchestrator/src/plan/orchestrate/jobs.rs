@@ -60,11 +60,11 @@ fn slot_state<'a>(round: &Round, slot: &[&'a Task]) -> JobSlotState<'a> {
     if slot.iter().any(|t| is_completed(t)) {
         return JobSlotState::Completed;
     }
-    if let Some(wanted) = slot.iter().rfind(|t| is_wanted(t)) {
-        return match restart::replace_reason(round, wanted) {
+    if let Some(current) = slot.iter().rfind(|t| should_run(t)) {
+        return match restart::replace_reason(round, current) {
             None => JobSlotState::Running,
-            Some(_) if !restart::should_restart(wanted, slot) => JobSlotState::Failed(wanted),
-            Some(leaving) => JobSlotState::Replaced(wanted, leaving),
+            Some(_) if !restart::should_restart(current, slot) => JobSlotState::Failed(current),
+            Some(reason) => JobSlotState::Replaced(current, reason),
         };
     }
     match slot.last() {
@@ -94,7 +94,7 @@ pub fn reconcile_replicated<'a>(
     job_run: &JobRun,
 ) -> Progress<'a> {
     let mut running = 0u64;
-    let mut over = 0u64;
+    let mut finished = 0u64;
     let mut taken = BTreeSet::new();
     let mut failed = Vec::new();
     for (key, slot) in slots {
@@ -105,22 +105,22 @@ pub fn reconcile_replicated<'a>(
         let slot = current_run_tasks(round, job_run, slot);
         match slot_state(round, &slot) {
             JobSlotState::Vacant => continue,
-            JobSlotState::Completed => over += 1,
+            JobSlotState::Completed => finished += 1,
             JobSlotState::Failed(task) => {
                 round.set_desired_state(task, TaskState::Shutdown);
                 failed.push(task);
-                over += 1;
+                finished += 1;
             }
-            JobSlotState::Replaced(task, leaving) => {
-                replace(round, service, &slot, task, leaving, false);
+            JobSlotState::Replaced(task, reason) => {
+                replace(round, service, &slot, task, reason, false);
                 running += 1;
             }
             JobSlotState::Running => running += 1,
         }
         taken.insert(*key);
     }
-    let open = job.total_completions.saturating_sub(over + running);
-    let mut missing = open.min(job.max_concurrent.saturating_sub(running));
+    let remaining = job.total_completions.saturating_sub(finished + running);
+    let mut missing = remaining.min(job.max_concurrent.saturating_sub(running));
     // Jobs number their slots from 0. Replicated services that run on a schedule number their slots from 1.
     let mut number = u64::from(!is_job(&service.spec));
     while missing > 0 && round.plan.steps.len() < MAX_STEPS_PER_ROUND {
@@ -132,7 +132,7 @@ pub fn reconcile_replicated<'a>(
         number += 1;
     }
     Progress {
-        is_over: running == 0 && over >= job.total_completions,
+        is_over: running == 0 && finished >= job.total_completions,
         failed,
     }
 }
@@ -175,8 +175,8 @@ pub fn reconcile_global<'a>(
                 round.set_desired_state(task, TaskState::Shutdown);
                 failed.push(task);
             }
-            JobSlotState::Replaced(task, leaving) => {
-                replace(round, service, &slot, task, leaving, false);
+            JobSlotState::Replaced(task, reason) => {
+                replace(round, service, &slot, task, reason, false);
                 is_running = true;
             }
         }
@@ -184,10 +184,10 @@ pub fn reconcile_global<'a>(
     }
     for (id, node) in &round.state.nodes {
         let key = SlotKey::Node(id);
-        let takes = node.state() == NodeState::Ready
+        let is_eligible = node.state() == NodeState::Ready
             && node.spec.availability() == Availability::Active
             && meets_constraints(service, node);
-        if takes && !taken.contains(&key) {
+        if is_eligible && !taken.contains(&key) {
             fill(round, service, tasks_at(slots, key), key, false);
             is_running = true;
         }

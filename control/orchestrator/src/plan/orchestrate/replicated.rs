@@ -29,16 +29,16 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
         return;
     }
     for (key, slot) in slots {
-        if let Some(SlotState::Kept(task) | SlotState::Replaced(task, _)) = states.get(key) {
+        if let Some(SlotState::Unchanged(task) | SlotState::Replaced(task, _)) = states.get(key) {
             slot::shut_down_others(round, slot, task);
         }
         match states.get(key) {
-            Some(SlotState::Kept(_)) | None => {}
+            Some(SlotState::Unchanged(_)) | None => {}
             Some(SlotState::Finished(task)) => round.set_desired_state(task, TaskState::Shutdown),
             Some(SlotState::Replaced(task, _)) if update.is_in_batch(task) => {}
-            Some(SlotState::Replaced(task, leaving)) => {
+            Some(SlotState::Replaced(task, reason)) => {
                 let by_update = update.is_due(round, slot, task);
-                replace(round, service, slot, task, *leaving, by_update)
+                replace(round, service, slot, task, *reason, by_update)
             }
             Some(SlotState::Vacant)
                 if occupied > replicas || *key > SlotKey::Slot(replicas) || is_removed(slot) =>
@@ -88,7 +88,7 @@ fn slots_to_remove<'a>(states: &BTreeMap<SlotKey<'a>, SlotState>, count: u64) ->
     let mut running: BTreeMap<&str, Vec<SlotKey>> = BTreeMap::new();
     for (key, state) in states {
         match state {
-            SlotState::Kept(task) if task.status.state == TaskState::Running as i32 => {
+            SlotState::Unchanged(task) if task.status.state == TaskState::Running as i32 => {
                 running.entry(&task.node_id).or_default().push(*key);
             }
             SlotState::Vacant => {}

@@ -20,7 +20,7 @@ pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a
     if !fits_beside(round.state, service, serving) {
         return stop_first(round, service, slot, task);
     }
-    for other in slot.iter().filter(|t| is_wanted(t) && t.id != serving.id) {
+    for other in slot.iter().filter(|t| should_run(t) && t.id != serving.id) {
         round.set_desired_state(other, TaskState::Shutdown);
     }
     round.create(CreateTask {
@@ -40,8 +40,8 @@ fn fits_beside(state: &ClusterState, service: &Service, old: &Task) -> bool {
     if old.preassigned || !local::is_tied(state, service, &new) {
         return true;
     }
-    let memory = FailureTracker::default();
-    let failures = memory.by_version(0);
+    let tracker = FailureTracker::default();
+    let failures = tracker.by_version(0);
     let info = NodeInfo::new(state, &old.node_id);
     info.is_none_or(|info| {
         TaskFilters::new(state, &new, &failures)
@@ -53,7 +53,7 @@ fn fits_beside(state: &ClusterState, service: &Service, old: &Task) -> bool {
 /// Stops the slot's tasks. The new task is prepared meanwhile, and starts when the old tasks have stopped.
 pub fn stop_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
     let mut waits = restart::is_blocked(round, slot);
-    for old in slot.iter().filter(|t| is_wanted(t)) {
+    for old in slot.iter().filter(|t| should_run(t)) {
         waits |= is_assigned(old);
         round.set_desired_state(old, TaskState::Shutdown);
     }

@@ -210,7 +210,7 @@ pub fn assert_served(state: &ClusterState, service: &Service, fit: bool) {
         .tasks
         .values()
         .map(|t| &**t)
-        .filter(|t| t.service_id == service.id && is_wanted(t) && t.job_iteration == iteration)
+        .filter(|t| t.service_id == service.id && should_run(t) && t.job_iteration == iteration)
         .collect();
     let running = |node: &str| {
         let on = |t: &&&Task| node.is_empty() || t.node_id == node;

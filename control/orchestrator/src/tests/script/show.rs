@@ -51,7 +51,7 @@ pub fn show(world: &World, what: &[&str]) -> String {
             .collect()
         }
         ["volumes"] => {
-            let tasks = state.tasks.values().filter(|t| is_wanted(t));
+            let tasks = state.tasks.values().filter(|t| should_run(t));
             tasks
                 .map(|t| {
                     format!(

@@ -104,7 +104,7 @@ impl UpdateChecker {
         if state == TaskState::Running {
             life.ran.get_or_insert(world.now);
         }
-        if is_wanted(task) && (unhealthy || state > TaskState::Running) {
+        if should_run(task) && (unhealthy || state > TaskState::Running) {
             life.failed.get_or_insert(world.now);
         }
     }
@@ -114,7 +114,7 @@ impl UpdateChecker {
         self.spec_version = service(state).spec_version;
         self.before = self.lives.len();
         let mut places: BTreeMap<OwnedSlot, bool> = BTreeMap::new();
-        for task in state.tasks.values().filter(|t| is_wanted(t)) {
+        for task in state.tasks.values().filter(|t| should_run(t)) {
             let node = state.nodes.get(&task.node_id).map(|n| &**n);
             *places.entry(slot_of(task)).or_default() |= is_up_to_date(service(state), task, node);
         }
@@ -147,7 +147,7 @@ impl UpdateChecker {
             }
         }
         for life in self.lives.iter_mut().filter(|l| l.failed.is_none()) {
-            if state.tasks.get(&life.id).is_none_or(|t| !is_wanted(t)) {
+            if state.tasks.get(&life.id).is_none_or(|t| !should_run(t)) {
                 life.dropped.get_or_insert(now);
             }
         }
@@ -314,6 +314,6 @@ fn served(state: &ClusterState) -> BTreeSet<OwnedSlot> {
     let tasks = state
         .tasks
         .values()
-        .filter(|t| is_wanted(t) && runs(t) && stays(t));
+        .filter(|t| should_run(t) && runs(t) && stays(t));
     tasks.map(|t| slot_of(t)).collect()
 }

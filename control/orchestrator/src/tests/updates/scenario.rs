@@ -228,7 +228,7 @@ fn disturb(world: &mut World, checker: &mut UpdateChecker, node: &str, what: Dis
         Disturbance::Update(edit) => update(world, checker, edit),
         Disturbance::Crash if !world.state.may_run(node) => {}
         Disturbance::Crash => {
-            let runs = |task: &Task| task.status.state == TaskState::Running as i32 && is_wanted(task);
+            let runs = |task: &Task| task.status.state == TaskState::Running as i32 && should_run(task);
             let mut tasks = world
                 .state
                 .tasks
@@ -324,7 +324,7 @@ impl Machines<'_> {
     fn step(&mut self, task: &Task, now: Timestamp) -> Option<(TaskState, bool)> {
         let known = task.status.state;
         let course = self.behaviour_of(task);
-        if !is_wanted(task) {
+        if !should_run(task) {
             return Some((TaskState::Shutdown, false));
         }
         if matches!(course, TaskBehaviour::Rejected) {

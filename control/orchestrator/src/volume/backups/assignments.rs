@@ -7,13 +7,13 @@ use crate::volume_data::records::lookup;
 use crate::volume_data::{backup_labels, local};
 
 pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
-    let mut items = Assignments::default();
-    let own = state.volume_jobs.values().filter(|job| job.node_id == node_id);
-    for job in own.filter(|job| job.is_active() && may_start(state, job)) {
-        items.put(job_assignment(state, job));
+    let mut assignments = Assignments::default();
+    let node_jobs = state.volume_jobs.values().filter(|job| job.node_id == node_id);
+    for job in node_jobs.filter(|job| job.is_active() && may_start(state, job)) {
+        assignments.put(job_assignment(state, job));
     }
     let Some(repository) = &state.backup_repository else {
-        return items;
+        return assignments;
     };
     let needs_restore = |record: &VolumeRecord| {
         record.node_id == node_id
@@ -21,15 +21,15 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
             && record.source() == VolumeSource::Backup
             && lookup::live_tasks(state, record).next().is_some()
     };
-    if !items.is_empty()
+    if !assignments.is_empty()
         || state
             .volumes
             .by(By::Node, node_id)
             .any(|record| needs_restore(record))
     {
-        items.put(repository.config.clone());
+        assignments.put(repository.config.clone());
     }
-    items
+    assignments
 }
 
 /// Whether the job may start now. A node runs one backup at a time. No backup runs during a prune, because it
@@ -50,7 +50,7 @@ pub fn may_start(state: &ClusterState, job: &VolumeJob) -> bool {
 }
 
 fn job_assignment(state: &ClusterState, job: &VolumeJob) -> VolumeJobAssignment {
-    let mut item = VolumeJobAssignment {
+    let mut assignment = VolumeJobAssignment {
         job: VolumeJob {
             status: VolumeJobStatus::default(),
             ..job.clone()
@@ -64,18 +64,18 @@ fn job_assignment(state: &ClusterState, job: &VolumeJob) -> VolumeJobAssignment 
     };
     if job.kind() == VolumeJobKind::Prune {
         let backups = state.volumes.values().filter_map(|record| record.backup.as_ref());
-        item.recorded = backups.map(|backup| backup.id.clone()).collect();
+        assignment.recorded = backups.map(|backup| backup.id.clone()).collect();
     }
     if job.kind() != VolumeJobKind::Backup {
-        return item;
+        return assignment;
     }
     let users = local::live_users(state, &job.node_id, &job.volumes);
     for service in users.filter_map(|task| state.services.get(&task.service_id)) {
-        item.max_pause = item.max_pause.max(backup_labels::max_pause(&service.spec));
-        match backup_labels::get(&service.spec, backup_labels::BEFORE) {
+        assignment.max_pause = assignment.max_pause.max(backup_labels::max_pause(&service.spec));
+        match backup_labels::get(&service.spec, backup_labels::PRE_BACKUP_COMMAND) {
             "" => {}
-            command => drop(item.before.insert(service.id.clone(), command.to_string())),
+            command => drop(assignment.before.insert(service.id.clone(), command.to_string())),
         }
     }
-    item
+    assignment
 }

@@ -131,7 +131,7 @@ pub fn busy_reason(state: &ClusterState, node_id: &str, volumes: &[String]) -> O
         .flat_map(|volume_move| &volume_move.volumes)
         .find(|volume| volumes.contains(volume));
     let moving = moving.map(|volume| format!("{volume} is being moved: see 'skep volume moves'"));
-    moving.or_else(|| local::open_job(state, node_id, volumes))
+    moving.or_else(|| local::describe_active_job(state, node_id, volumes))
 }
 
 /// Returns the schedules of the group's services. Empty if backups are only made manually.

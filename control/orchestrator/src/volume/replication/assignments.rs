@@ -8,13 +8,13 @@ use crate::state::ClusterState;
 use crate::volume::moves::peer;
 
 pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
-    let mut items = Assignments::default();
+    let mut assignments = Assignments::default();
     for replication in state
         .volume_replications
         .values()
         .filter(|replication| replication.from == node_id || replication.to == node_id)
     {
-        items.put(replication_assignment(
+        assignments.put(replication_assignment(
             state,
             replication,
             replication.from == node_id,
@@ -30,7 +30,7 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
                     .map(|node| node.address.clone())
                     .unwrap_or_default()
             };
-            items.put(LeaseAssignment {
+            assignments.put(LeaseAssignment {
                 terms: lease.terms.clone(),
                 witnesses: lease
                     .witnesses
@@ -44,7 +44,7 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
         } else if lease.witnesses.iter().any(is_node) {
             let has_standby =
                 || !failover::complete_standbys(state, &lease.node_id, &lease.terms.volumes).is_empty();
-            items.put(LeaseAssignment {
+            assignments.put(LeaseAssignment {
                 terms: LeaseTerms {
                     key: key_for(&lease.terms, node_id),
                     ..lease.terms.clone()
@@ -56,7 +56,7 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
             });
         }
     }
-    items
+    assignments
 }
 
 fn replication_assignment(

@@ -14,7 +14,7 @@ pub const REPLICATION: &str = "skep.volume.replication";
 pub const NODES: &str = "skep.volume.replication-nodes";
 pub const ALL_NODES: &str = "all";
 /// This label sets the maximum time for which replication may freeze the task.
-pub const PAUSE: &str = "skep.volume.replication-pause";
+pub const MAX_PAUSE: &str = "skep.volume.replication-pause";
 /// This label sets how long the task's node must be unreachable before an automatic failover. The value may
 /// also be `never`.
 pub const FAILOVER: &str = "skep.volume.failover";
@@ -62,7 +62,7 @@ pub fn interval(spec: &ServiceSpec) -> Option<Nanos> {
 }
 
 pub fn max_pause(spec: &ServiceSpec) -> Option<Nanos> {
-    labels::duration(&spec.labels, PAUSE)
+    labels::duration(&spec.labels, MAX_PAUSE)
 }
 
 pub fn failover_timeout(spec: &ServiceSpec) -> Option<Nanos> {

@@ -168,10 +168,10 @@ fn retire(
     plan: &mut PlanReplication,
 ) {
     let is_off = |volume: &String| {
-        let mut own = groups
+        let mut matching = groups
             .iter()
             .filter(|group| group.node_id == replication.from && group.volumes.contains(volume));
-        own.any(|group| {
+        matching.any(|group| {
             group
                 .settings
                 .as_ref()
@@ -180,10 +180,10 @@ fn retire(
     };
     let has_expired = replication.expires_at != 0 && replication.expires_at <= now;
     let is_unreachable = state.nodes.contains_key(&replication.from) && !state.is_ready(&replication.from);
-    let mut own = groups
+    let mut matching = groups
         .iter()
         .filter(|group| replication.covers(group.node_id, &group.volumes));
-    let is_forbidden = replication.is_forbidden || own.any(|group| group.forbids(state, replication));
+    let is_forbidden = replication.is_forbidden || matching.any(|group| group.forbids(state, replication));
     if !replication.is_complete()
         || !is_unreachable && (has_expired || replication.volumes.iter().all(is_off))
     {

@@ -83,10 +83,10 @@ impl ConsistencyGroup<'_> {
     pub fn allows(&self, state: &ClusterState, node: &Node) -> bool {
         self.linked.tasks().iter().all(|task| {
             let service = state.services.get(&task.service_id);
-            let own = service
+            let label = service
                 .map_or(&task.service.labels, |service| &service.spec.labels)
                 .get(labels::NODES);
-            labels::allows(own.map_or(labels::default_nodes(state), String::as_str), node)
+            labels::allows(label.map_or(labels::default_nodes(state), String::as_str), node)
         })
     }
 
@@ -159,7 +159,7 @@ fn settings(state: &ClusterState, node_id: &str, linked: &MoveGroup) -> Result<S
             is_disabled: false,
         });
     }
-    let swarm_interval = Some(state.replication_interval).filter(|every| *every != 0);
+    let swarm_interval = Some(state.replication_interval).filter(|interval| *interval != 0);
     Ok(Settings {
         interval: specs()
             .filter_map(labels::interval)

@@ -9,19 +9,19 @@ use super::{candidates, lookup};
 use crate::state::{By, ClusterState};
 
 pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
-    let mut items = Assignments::default();
+    let mut assignments = Assignments::default();
     if let Some(&index) = state.volume_scans.get(node_id) {
-        items.put(VolumeScanAssignment { index });
+        assignments.put(VolumeScanAssignment { index });
     }
     for record in state.volumes.by(By::Node, node_id) {
         if record.node_id == node_id {
-            items.put(volume_assignment(state, record));
+            assignments.put(volume_assignment(state, record));
         } else if record.previous_nodes.iter().any(|id| id == node_id)
-            && !items.volumes.contains_key(&record.name)
+            && !assignments.volumes.contains_key(&record.name)
             && lookup::has_stray_task(state, record, node_id)
         {
             // The planner is about to replace that task.
-            items.put(VolumeAssignment {
+            assignments.put(VolumeAssignment {
                 expected: record.marker(),
                 source: VolumeSource::Wait as i32,
                 blocked_reason: format!("volume {} is on {}", record.name, record.hostname),
@@ -29,7 +29,7 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
             });
         }
     }
-    items
+    assignments
 }
 
 fn volume_assignment(state: &ClusterState, record: &VolumeRecord) -> VolumeAssignment {

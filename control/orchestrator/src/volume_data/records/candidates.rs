@@ -48,14 +48,14 @@ pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
         });
     };
     let on_node = |node_id: &str| format!("node:{}", node_reference(state, node_id));
-    let own = match record.state() {
+    let local_description = match record.state() {
         _ if !state.may_run(&record.node_id) => None,
         VolumeState::Missing | VolumeState::Unreadable => None,
         VolumeState::Unmarked => Some("data of unknown origin"),
         VolumeState::Mismatch => Some("older data"),
         VolumeState::Unknown | VolumeState::InPlace | VolumeState::External => Some("the recorded data"),
     };
-    if let Some(description) = own {
+    if let Some(description) = local_description {
         add(on_node(&record.node_id), description, None);
     }
     for replica in record

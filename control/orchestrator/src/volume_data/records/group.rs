@@ -4,7 +4,7 @@
 use skep_model::*;
 
 use super::lookup;
-use crate::state::{ClusterState, is_wanted};
+use crate::state::{ClusterState, should_run};
 use crate::volume_data::backup_labels::{exclusion, is_excluded_cluster};
 use crate::volume_data::local;
 
@@ -51,12 +51,13 @@ impl<'a> VolumeGroup<'a> {
                 .filter_map(|user| lookup::slot_of(state, user))
             {
                 let task = lookup::placeholder(service, slot);
-                let own = lookup::slot_volumes(state, &task);
-                if own.iter().any(|other| other.id == record.id) {
-                    self.add(task, own);
+                let slot_volumes = lookup::slot_volumes(state, &task);
+                if slot_volumes.iter().any(|other| other.id == record.id) {
+                    self.add(task, slot_volumes);
                 }
             }
-            for task in lookup::live_tasks(state, record).filter(|task| is_wanted(task) && task.preassigned) {
+            for task in lookup::live_tasks(state, record).filter(|task| should_run(task) && task.preassigned)
+            {
                 self.add(task.clone(), lookup::task_records(state, task));
             }
         }
@@ -68,7 +69,7 @@ impl<'a> VolumeGroup<'a> {
             self.tasks.push(task);
         }
         for record in volumes {
-            if self.volumes.iter().all(|known| known.id != record.id) {
+            if self.volumes.iter().all(|existing| existing.id != record.id) {
                 self.volumes.push(record);
             }
         }

@@ -28,7 +28,7 @@ pub fn mounts(state: &ClusterState, task: &Task) -> Vec<LocalMount> {
         return Vec::new();
     }
     let stays = placement::stays_with_data(service);
-    let is_kept = stays || exclusion(service, task).is_none();
+    let is_persistent = stays || exclusion(service, task).is_none();
     let written = local::written_by(state, task);
     let named = local::local_mounts(task)
         .filter(|mount| !local::is_named_after_task(mount))
@@ -38,10 +38,10 @@ pub fn mounts(state: &ClusterState, task: &Task) -> Vec<LocalMount> {
                 local::has_variable_name(mount),
             )
         });
-    let dirs = local::labelled_dirs(state, task).map(|folder| (folder.to_string(), false));
+    let dirs = local::labelled_dirs(state, task).map(|dir| (dir.to_string(), false));
     let mount = |(name, varies): (String, bool)| LocalMount {
         follows_slot: stays && !task.preassigned && !varies,
-        needs_record: is_kept && written.contains(&name),
+        needs_record: is_persistent && written.contains(&name),
         name,
     };
     named.chain(dirs).map(mount).collect()
@@ -71,11 +71,12 @@ pub fn task_records<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeR
             continue;
         }
         let pinned = records.iter().find(|record| is_pinned(state, record));
-        let before = imported_services::pinned_node(state, task).unwrap_or(&task.volume_node);
-        let node_id = pinned.map_or(before, |record| &record.node_id);
+        let previous_node = imported_services::pinned_node(state, task).unwrap_or(&task.volume_node);
+        let node_id = pinned.map_or(previous_node, |record| &record.node_id);
         let fits = |record: &&VolumeRecord| {
-            let was_there = record.node_id == node_id || record.previous_nodes.iter().any(|id| id == node_id);
-            was_there || !state.nodes.contains_key(node_id) || is_lost(state, record)
+            let was_on_node =
+                record.node_id == node_id || record.previous_nodes.iter().any(|id| id == node_id);
+            was_on_node || !state.nodes.contains_key(node_id) || is_lost(state, record)
         };
         let found = match mount.follows_slot {
             true => shared_volume(state, task, &mount.name).filter(fits),
@@ -93,9 +94,9 @@ fn shared_volume<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option
     let record = records.next().filter(|_| records.next().is_none())?;
     let is_allowed = !record.previous_nodes.is_empty() || allows(state, task, &record.node_id);
     // The tasks of a job do not share a volume, so that they can spread over the nodes.
-    let is_of_job =
+    let is_same_job =
         |user: &String| slot_of(state, user).is_some_and(|(service, _)| service.id == task.service_id);
-    let is_taken = task.job_iteration.is_some() && record.users.iter().any(is_of_job);
+    let is_taken = task.job_iteration.is_some() && record.users.iter().any(is_same_job);
     (is_allowed && !is_taken && local::exclusive_volumes(state, task).contains(name)).then_some(record)
 }
 
@@ -155,7 +156,7 @@ pub fn live_tasks<'a>(state: &'a ClusterState, record: &'a VolumeRecord) -> impl
 pub fn has_stray_task(state: &ClusterState, record: &VolumeRecord, node_id: &str) -> bool {
     let mut tasks = local::live_users(state, node_id, std::slice::from_ref(&record.name));
     node_id != record.node_id
-        && tasks.any(|task| is_wanted(task) && record.users.contains(&local::user_of(task)))
+        && tasks.any(|task| should_run(task) && record.users.contains(&local::user_of(task)))
 }
 
 pub fn is_lost(state: &ClusterState, record: &VolumeRecord) -> bool {

@@ -30,16 +30,16 @@ pub enum Step {
     Wait(String),
 }
 
-pub fn step(item: &VolumeAssignment, disk: &DiskState) -> Step {
-    let state = state(item, disk);
-    let name = &item.expected.name;
-    let is_newer =
-        matching_marker(item, disk).is_some_and(|marker| marker.generation > item.expected.generation);
-    match item.source() {
+pub fn step(assignment: &VolumeAssignment, disk: &DiskState) -> Step {
+    let state = state(assignment, disk);
+    let name = &assignment.expected.name;
+    let is_newer = matching_marker(assignment, disk)
+        .is_some_and(|marker| marker.generation > assignment.expected.generation);
+    match assignment.source() {
         _ if state == VolumeState::External => Step::Use,
-        _ if !item.blocked_reason.is_empty() => Step::Wait(item.blocked_reason.clone()),
+        _ if !assignment.blocked_reason.is_empty() => Step::Wait(assignment.blocked_reason.clone()),
         _ if state == VolumeState::InPlace => Step::Use,
-        _ if is_resumed(item, disk) => Step::Mark,
+        _ if is_resumed(assignment, disk) => Step::Mark,
         _ if is_newer => Step::Wait(format!("volume {name} is newer than the managers' record of it")),
         VolumeSource::Adopt if !disk.exists => Step::Create,
         VolumeSource::Adopt if state != VolumeState::Mismatch => Step::Mark,
@@ -53,12 +53,12 @@ pub fn step(item: &VolumeAssignment, disk: &DiskState) -> Step {
 }
 
 /// The state that the node reports.
-pub fn state(item: &VolumeAssignment, disk: &DiskState) -> VolumeState {
-    match matching_marker(item, disk) {
+pub fn state(assignment: &VolumeAssignment, disk: &DiskState) -> VolumeState {
+    match matching_marker(assignment, disk) {
         _ if disk.is_external => VolumeState::External,
-        Some(marker) if marker.satisfies(&item.expected) => VolumeState::InPlace,
-        _ if is_resumed(item, disk) => VolumeState::Unknown,
-        _ if item.source() == VolumeSource::Existing && disk.exists => VolumeState::Unknown,
+        Some(marker) if marker.satisfies(&assignment.expected) => VolumeState::InPlace,
+        _ if is_resumed(assignment, disk) => VolumeState::Unknown,
+        _ if assignment.source() == VolumeSource::Existing && disk.exists => VolumeState::Unknown,
         _ if !disk.has_data => VolumeState::Missing,
         Some(_) => VolumeState::Mismatch,
         None => VolumeState::Unmarked,
@@ -66,16 +66,16 @@ pub fn state(item: &VolumeAssignment, disk: &DiskState) -> VolumeState {
 }
 
 /// Returns the marker on disk, if it belongs to this volume and the directory exists.
-fn matching_marker<'a>(item: &VolumeAssignment, disk: &'a DiskState) -> Option<&'a VolumeMarker> {
+fn matching_marker<'a>(assignment: &VolumeAssignment, disk: &'a DiskState) -> Option<&'a VolumeMarker> {
     let marker = disk.marker.as_ref();
-    marker.filter(|marker| disk.exists && marker.id == item.expected.id)
+    marker.filter(|marker| disk.exists && marker.id == assignment.expected.id)
 }
 
 /// Whether the node still has the data that the managers considered lost.
-fn is_resumed(item: &VolumeAssignment, disk: &DiskState) -> bool {
+fn is_resumed(assignment: &VolumeAssignment, disk: &DiskState) -> bool {
     let lost = VolumeMarker {
-        generation: item.resumes,
-        ..item.expected.clone()
+        generation: assignment.resumes,
+        ..assignment.expected.clone()
     };
-    item.resumes != 0 && matching_marker(item, disk).is_some_and(|marker| marker.satisfies(&lost))
+    assignment.resumes != 0 && matching_marker(assignment, disk).is_some_and(|marker| marker.satisfies(&lost))
 }

@@ -7,7 +7,7 @@ use skep_model::*;
 use super::decision::{Decision, Reason, decide};
 use super::group::VolumeGroup;
 use super::{candidates, lookup};
-use crate::state::{ClusterState, is_wanted};
+use crate::state::{ClusterState, should_run};
 use crate::volume_data::local::{self, NodeExclusion};
 
 #[derive(Default)]
@@ -51,7 +51,10 @@ impl<'a> DataPlacement<'a> {
     pub fn allows(&self, node_id: &str) -> bool {
         self.blocked.is_none()
             && self.node_id.is_none_or(|pinned| pinned == node_id)
-            && self.exclusions.iter().all(|bar| bar.node_id != node_id)
+            && self
+                .exclusions
+                .iter()
+                .all(|exclusion| exclusion.node_id != node_id)
     }
 }
 
@@ -145,8 +148,12 @@ fn needs_restore(group: &VolumeGroup, record: &VolumeRecord) -> bool {
 fn is_spare(state: &ClusterState, other: &VolumeRecord, record: &VolumeRecord) -> bool {
     let service_id = |user: &String| lookup::slot_of(state, user).map(|(service, _)| &service.id);
     let is_gone = |user: &String| {
-        service_id(user).is_some_and(|id| record.users.iter().any(|own| service_id(own) == Some(id)))
-            && !lookup::tasks_of(state, user).any(is_wanted)
+        service_id(user).is_some_and(|id| {
+            record
+                .users
+                .iter()
+                .any(|record_user| service_id(record_user) == Some(id))
+        }) && !lookup::tasks_of(state, user).any(should_run)
     };
     !other.users.is_empty()
         && other.users.iter().all(is_gone)

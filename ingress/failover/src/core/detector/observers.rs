@@ -8,10 +8,13 @@ pub const MAX_OBSERVERS: usize = 15;
 
 /// Assigns observers to every node by rendezvous hashing. All nodes with the same node list get the same result. When a node joins or leaves, few assignments change.
 pub fn observers(nodes: &BTreeSet<u32>) -> BTreeMap<u32, BTreeSet<u32>> {
-    nodes.iter().map(|node| (*node, of(*node, nodes))).collect()
+    nodes
+        .iter()
+        .map(|node| (*node, observers_of(*node, nodes)))
+        .collect()
 }
 
-fn of(node: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
+fn observers_of(node: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     let mut others: Vec<(u64, u32)> = nodes
         .iter()
         .filter(|other| **other != node)

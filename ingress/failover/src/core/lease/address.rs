@@ -10,7 +10,7 @@ use super::environment::Context;
 use super::holder_state::HolderState;
 use super::observer::{LEASE, Observer};
 use super::owner::{IncomingTransfer, Owner, RANK_WAIT, is_better, rank};
-use crate::core::held::{Held, Reason};
+use crate::core::held::{LeaseStatus, Reason};
 use crate::core::message::{Claim, ClaimResponse, Part, Tenure, Verdict};
 use crate::core::watched::Lease;
 
@@ -29,7 +29,7 @@ pub struct Address {
     holder_state: HolderState,
     /// A release to resend: the claim's number, the remaining repeats, and the time of the next one.
     releasing: Option<(u64, u8, Duration)>,
-    pub out: Vec<(u32, Part)>,
+    pub outbox: Vec<(u32, Part)>,
     changed: bool,
 }
 
@@ -43,7 +43,7 @@ impl Address {
             owner: Owner::new(now + LEASE),
             holder_state: HolderState::new(now),
             releasing: None,
-            out: Vec::new(),
+            outbox: Vec::new(),
             changed: true,
         }
     }
@@ -68,8 +68,8 @@ impl Address {
         self.owner.next = Duration::ZERO;
     }
 
-    pub fn held(&self) -> Held {
-        self.holder_state.held()
+    pub fn status(&self) -> LeaseStatus {
+        self.holder_state.status()
     }
 
     pub fn own_until(&self) -> Option<Duration> {
@@ -87,12 +87,12 @@ impl Address {
         holds.then(|| self.holder_state.tenure())
     }
 
-    pub fn repeat(&mut self) {
+    pub fn mark_changed(&mut self) {
         self.changed = true;
     }
 
-    pub fn take_changed(&mut self) -> Option<Held> {
-        std::mem::take(&mut self.changed).then(|| self.held())
+    pub fn take_changed(&mut self) -> Option<LeaseStatus> {
+        std::mem::take(&mut self.changed).then(|| self.status())
     }
 
     pub fn receive(&mut self, from: u32, part: &Part, context: &mut Context<'_>) {
@@ -106,13 +106,13 @@ impl Address {
             Part::Config(lease) => self.adopt(lease, context.now),
             Part::Suspected(_) | Part::Withdrawn { .. } => {}
         }
-        self.deliver_own(context);
+        self.deliver_to_self(context);
     }
 
     /// Handles the messages that this node has addressed to itself.
-    fn deliver_own(&mut self, context: &mut Context<'_>) {
-        while let Some(at) = self.out.iter().position(|(to, _)| *to == self.me) {
-            let (_, part) = self.out.remove(at);
+    fn deliver_to_self(&mut self, context: &mut Context<'_>) {
+        while let Some(at) = self.outbox.iter().position(|(to, _)| *to == self.me) {
+            let (_, part) = self.outbox.remove(at);
             match part {
                 Part::Claim(claim) => self.on_claim(self.me, &claim, context),
                 Part::ClaimResponse(response) => self.on_response(self.me, &response, context),
@@ -155,7 +155,7 @@ impl Address {
             term: self.holder_state.term,
             holder: self.holder_state.holder,
         };
-        self.out.push((from, Part::ClaimResponse(response)));
+        self.outbox.push((from, Part::ClaimResponse(response)));
     }
 
     fn on_response(&mut self, from: u32, response: &ClaimResponse, context: &mut Context<'_>) {
@@ -169,7 +169,7 @@ impl Address {
         match response.verdict {
             Verdict::Granted => self.on_grant(from, response.number, context),
             Verdict::Denied { to, left } => {
-                self.owner.denied(from);
+                self.owner.record_denial(from);
                 let Some(to) = to.filter(|_| !holds && self.owner.incoming.is_none()) else {
                     return;
                 };
@@ -180,7 +180,7 @@ impl Address {
                     self.send_release(to, self.owner.number);
                 }
             }
-            Verdict::OtherObservers => self.owner.denied(from),
+            Verdict::OtherObservers => self.owner.record_denial(from),
         }
     }
 
@@ -189,19 +189,21 @@ impl Address {
         if self.owner.outgoing.is_some() {
             return;
         }
-        let held = self.owner.until().is_some();
-        if !self.owner.granted(from, number, &self.lease, self.me, now) {
+        let was_holder = self.owner.until().is_some();
+        if !self.owner.record_grant(from, number, &self.lease, self.me, now) {
             return;
         }
         self.changed = true;
-        if !held {
+        if !was_holder {
             let handed_by = self.owner.incoming.take().map(|incoming| incoming.by);
             // The previous holder released or lost the address, so do not hand it back at once.
-            let before = handed_by
+            let previous_holder = handed_by
                 .or(self.holder_state.lapsed())
                 .or(self.holder_state.holder);
-            if let Some(before) = before.filter(|before| *before != self.me) {
-                self.owner.back_off_from(before, now);
+            if let Some(previous_holder) =
+                previous_holder.filter(|previous_holder| *previous_holder != self.me)
+            {
+                self.owner.back_off_from(previous_holder, now);
             }
             // The new term exceeds every term that the majority has seen.
             let term = self.holder_state.term.max(self.owner.seen_term).saturating_add(1);
@@ -259,9 +261,9 @@ impl Address {
             // Forget the current holder, so that the winner is accepted regardless of its term.
             self.holder_state.holder = None;
         }
-        let before = self.holder_state.held();
+        let before = self.holder_state.status();
         if self.holder_state.learn(from, tenure, now) {
-            self.changed |= self.holder_state.held() != before;
+            self.changed |= self.holder_state.status() != before;
             self.owner.wait_until(now + LEASE);
             self.owner.end_candidacy();
             self.suspend_campaign(self.owner.free_at, now);
@@ -277,7 +279,7 @@ impl Address {
         let index = self.lease.index;
         let able = rank(&self.lease, self.me).is_some() && !self.stopping;
         if !able || !context.environment.may_hold(index, false) {
-            self.out.push((from, Part::Refuse { index }));
+            self.outbox.push((from, Part::Refuse { index }));
             return;
         }
         if self.owner.incoming.is_none() {
@@ -310,13 +312,13 @@ impl Address {
 
     fn send_config(&mut self, to: u32) {
         if self.lease.owners.len() <= MAX_GOSSIPED_OWNERS && to != self.me {
-            self.out.push((to, Part::Config(self.lease.clone())));
+            self.outbox.push((to, Part::Config(self.lease.clone())));
         }
     }
 
     fn send_release(&mut self, to: u32, number: u64) {
         let index = self.lease.index;
-        self.out.push((to, Part::Release { index, number }));
+        self.outbox.push((to, Part::Release { index, number }));
     }
 
     fn broadcast_release(&mut self, now: Duration) {
@@ -332,9 +334,11 @@ impl Address {
     /// holder, which must step down.
     fn recipients(&self) -> BTreeSet<u32> {
         let lease = &self.lease;
-        let before = self.holder_state.tenure().previous;
+        let previous_holder = self.holder_state.tenure().previous;
         let all = lease.observers.iter().chain(&lease.owners).copied();
-        all.chain(before).chain(self.holder_state.holder).collect()
+        all.chain(previous_holder)
+            .chain(self.holder_state.holder)
+            .collect()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::core::held::{Held, Reason};
+use crate::core::held::{LeaseStatus, Reason};
 use crate::core::message::Tenure;
 
 #[derive(Clone, Debug)]
@@ -30,8 +30,8 @@ impl HolderState {
         }
     }
 
-    pub fn held(&self) -> Held {
-        Held {
+    pub fn status(&self) -> LeaseStatus {
+        LeaseStatus {
             holder: self.holder,
             since_unix_ms: self.since_unix_ms,
             previous: self.previous,

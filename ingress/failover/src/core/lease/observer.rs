@@ -70,15 +70,15 @@ impl Observer {
             }
             predecessor = grant.predecessor.filter(|_| !is_taken_back);
         } else {
-            let quiet = if claim.renews || (holds && is_one_of_two) {
+            let wait_until = if claim.renews || (holds && is_one_of_two) {
                 Duration::ZERO
             } else if holds {
                 self.started + LEASE
             } else {
                 self.started.max(self.appointed) + LEASE
             };
-            if now < quiet || !(is_owner || holds) {
-                let left = quiet.saturating_sub(now);
+            if now < wait_until || !(is_owner || holds) {
+                let left = wait_until.saturating_sub(now);
                 return Verdict::Denied { to: None, left };
             }
         }
@@ -101,7 +101,7 @@ impl Observer {
         // The target of an earlier transfer has not claimed the grant.
         let is_reserved = grant.reserved_by == Some(from);
         if (is_own || is_reserved) && now < grant.until {
-            let own = Predecessor {
+            let previous = Predecessor {
                 holder: from,
                 until: grant.until,
             };
@@ -110,7 +110,11 @@ impl Observer {
                 until: now + LEASE,
                 number: 0,
                 reserved_by: Some(from),
-                predecessor: if is_reserved { grant.predecessor } else { Some(own) },
+                predecessor: if is_reserved {
+                    grant.predecessor
+                } else {
+                    Some(previous)
+                },
             };
         }
     }

@@ -116,7 +116,14 @@ impl Owner {
     }
 
     /// Records a grant. Returns whether it starts or extends this node's lease.
-    pub fn granted(&mut self, observer: u32, number: u64, lease: &Lease, me: u32, now: Duration) -> bool {
+    pub fn record_grant(
+        &mut self,
+        observer: u32,
+        number: u64,
+        lease: &Lease,
+        me: u32,
+        now: Duration,
+    ) -> bool {
         let Some((_, sent)) = self.sent.iter().find(|(sent, _)| *sent == number) else {
             return false;
         };
@@ -146,7 +153,7 @@ impl Owner {
         bound.get(observers.len() / 2).copied()
     }
 
-    pub fn denied(&mut self, observer: u32) {
+    pub fn record_denial(&mut self, observer: u32) {
         self.granted.remove(&observer);
     }
 

@@ -15,7 +15,7 @@ impl Sink for NoopSink {
 
     fn mark(&mut self, _: u32, _: bool) {}
 
-    fn lease(&mut self, _: u32, _: &Held, _: Option<u64>) {}
+    fn lease(&mut self, _: u32, _: &LeaseStatus, _: Option<u64>) {}
 
     fn may_hold(&mut self, _: u32, _: bool) -> bool {
         true
@@ -24,7 +24,7 @@ impl Sink for NoopSink {
 
 struct Cluster {
     probes: BTreeMap<u32, Probe>,
-    watched: BTreeMap<u32, watch::Sender<Arc<Watched>>>,
+    watched: BTreeMap<u32, watch::Sender<Arc<ProbeSpec>>>,
 }
 
 fn config(index: u32) -> ProbeConfig {
@@ -44,9 +44,9 @@ fn cluster(keys: &[(u32, [u8; 32])]) -> Cluster {
         watched: BTreeMap::new(),
     };
     for &(index, key) in keys {
-        let (watched, receiver) = watch::channel(Arc::new(Watched {
+        let (watched, receiver) = watch::channel(Arc::new(ProbeSpec {
             keys: Keys::new([key]),
-            ..Watched::default()
+            ..ProbeSpec::default()
         }));
         let probe = start(config(index), receiver, Box::new(NoopSink)).unwrap();
         cluster.probes.insert(index, probe);
@@ -63,7 +63,7 @@ fn cluster(keys: &[(u32, [u8; 32])]) -> Cluster {
 
 impl Cluster {
     /// Changes the configuration of every node.
-    fn reconfigure(&self, change: impl Fn(&mut Watched)) {
+    fn reconfigure(&self, change: impl Fn(&mut ProbeSpec)) {
         for watched in self.watched.values() {
             watched.send_modify(|watched| change(Arc::make_mut(watched)));
         }
@@ -151,9 +151,9 @@ async fn keys_change_while_probes_run() {
     let address = dead.local_addr();
     drop(dead);
     cluster.until(1, &[3]).await;
-    let told = watch::channel(Arc::new(Watched {
+    let told = watch::channel(Arc::new(ProbeSpec {
         keys: Keys::new([new]),
-        ..Watched::clone(&cluster.watched[&3].borrow())
+        ..ProbeSpec::clone(&cluster.watched[&3].borrow())
     }));
     let again = ProbeConfig {
         bind: address,

@@ -36,7 +36,7 @@ pub struct LabelGroup {
 pub type MiddlewareSpec = LabelGroup;
 
 pub fn group_labels(labels: &Labels) -> GroupedLabels {
-    let mut sorted = GroupedLabels::default();
+    let mut grouped = GroupedLabels::default();
     let mut groups: [BTreeMap<String, LabelGroup>; 3] = Default::default();
     // `skep.` sorts before `traefik.`, so a `skep.` label is read first and wins.
     for (label, value) in labels {
@@ -45,7 +45,7 @@ pub fn group_labels(labels: &Labels) -> GroupedLabels {
             continue;
         }
         let Some(found) = known_labels::find(&key) else {
-            sorted.problems.push(unknown(label, &key));
+            grouped.problems.push(unknown(label, &key));
             refuse(&mut groups, &key);
             continue;
         };
@@ -55,15 +55,15 @@ pub fn group_labels(labels: &Labels) -> GroupedLabels {
             Section::Services => 1,
             Section::Middlewares => 2,
             Section::Other => {
-                sorted.has_skep_labels |= is_skep_label;
-                sorted.problems.extend(remark(label, found.label));
-                sorted
+                grouped.has_skep_labels |= is_skep_label;
+                grouped.problems.extend(remark(label, found.label));
+                grouped
                     .general
                     .insert(found.field.to_string(), value.trim().to_string());
                 continue;
             }
         };
-        sorted.has_skep_labels |= is_skep_label && group != 2;
+        grouped.has_skep_labels |= is_skep_label && group != 2;
         let named = groups[group].entry(found.name.to_string()).or_default();
         if named.name.is_empty() {
             let end = key.len() - found.field.len() - 1;
@@ -73,10 +73,12 @@ pub fn group_labels(labels: &Labels) -> GroupedLabels {
         }
         if named.fields.contains_key(found.field) {
             let text = "is written twice; the value of `skep.` counts";
-            sorted.problems.push(Problem::new(Severity::Warning, label, text));
+            grouped
+                .problems
+                .push(Problem::new(Severity::Warning, label, text));
             continue;
         }
-        sorted.problems.extend(remark(label, found.label));
+        grouped.problems.extend(remark(label, found.label));
         if found.label.support == Support::No {
             named
                 .refused
@@ -91,14 +93,14 @@ pub fn group_labels(labels: &Labels) -> GroupedLabels {
         routers: routers.collect(),
         services: services.collect(),
         middlewares: middlewares.map(Arc::new).collect(),
-        ..sorted
+        ..grouped
     }
 }
 
 /// Disables a router, service or middleware that has an unknown label. The label could be a misspelt
 /// `middlewares`, and the route would then be served without its password check.
 fn refuse(groups: &mut [BTreeMap<String, LabelGroup>; 3], key: &str) {
-    let (section, name, field) = known_labels::parts(key);
+    let (section, name, field) = known_labels::split_key(key);
     let group = match section {
         Section::Routers => 0,
         Section::Services => 1,
@@ -131,12 +133,12 @@ fn unknown(label: &str, key: &str) -> Problem {
 }
 
 fn remark(label: &str, known: &known_labels::Label) -> Option<Problem> {
-    let (grade, text) = match known.support {
+    let (severity, text) = match known.support {
         Support::Partly => (Severity::Note, known.remark.to_string()),
         Support::No if known.remark.is_empty() => (Severity::Error, "is not supported".to_string()),
         Support::No => (Severity::Error, format!("is not supported. {}", known.remark)),
         // `traefik_v1.rs` reports the labels of Traefik v1.
         Support::Yes | Support::V1 => return None,
     };
-    Some(Problem::new(grade, label, text))
+    Some(Problem::new(severity, label, text))
 }

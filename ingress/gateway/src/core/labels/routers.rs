@@ -71,7 +71,7 @@ pub fn parse(
     targets: &[TargetSpec],
     problems: &mut Vec<Problem>,
 ) -> Vec<Arc<RouterSpec>> {
-    let link = match targets {
+    let default_service = match targets {
         [target] => ServiceRef::Named(target.name.clone()),
         _ => ServiceRef::Ambiguous,
     };
@@ -81,23 +81,28 @@ pub fn parse(
         ..LabelGroup::default()
     };
     let routers = match routers {
-        [] if link != ServiceRef::Ambiguous => std::slice::from_ref(&default),
+        [] if default_service != ServiceRef::Ambiguous => std::slice::from_ref(&default),
         routers => routers,
     };
     routers
         .iter()
-        .map(|named| Arc::new(router(service, named, &link, problems)))
+        .map(|group| Arc::new(router(service, group, &default_service, problems)))
         .collect()
 }
 
-fn router(service: &str, named: &LabelGroup, link: &ServiceRef, problems: &mut Vec<Problem>) -> RouterSpec {
-    let options = Options::new(&named.fields, "");
+fn router(
+    service: &str,
+    group: &LabelGroup,
+    default_service: &ServiceRef,
+    problems: &mut Vec<Problem>,
+) -> RouterSpec {
+    let options = Options::new(&group.fields, "");
     let text = options.non_empty("rule");
     let text = text.map_or_else(|| format!("Host(`{service}`)"), str::to_string);
     let is_v2 = options
         .text("rulesyntax")
         .is_some_and(|syntax| syntax.eq_ignore_ascii_case("v2"));
-    let label = |field: &str| format!("{}.{field}", named.label);
+    let label = |field: &str| format!("{}.{field}", group.label);
     let syntax = if is_v2 { Syntax::V2 } else { Syntax::V3 };
     let rule = match Rule::parse(&text, syntax) {
         Ok((rule, None)) => Ok(rule),
@@ -111,21 +116,25 @@ fn router(service: &str, named: &LabelGroup, link: &ServiceRef, problems: &mut V
             Err(error)
         }
     };
-    let written = options.number::<i64>("priority");
-    if let Err(error) = &written {
+    let parsed_priority = options.number::<i64>("priority");
+    if let Err(error) = &parsed_priority {
         problems.push(Problem::new(Severity::Error, label("priority"), error));
     }
-    let explicit = written.clone().ok().flatten().filter(|priority| *priority != 0);
+    let explicit = parsed_priority
+        .clone()
+        .ok()
+        .flatten()
+        .filter(|priority| *priority != 0);
     let priority = explicit.unwrap_or(text.len() as i64);
     // An unknown label may be a misspelled `rule` or `priority`.
-    let unclear = named.refused.as_ref().or(written.as_ref().err());
+    let unclear = group.refused.as_ref().or(parsed_priority.as_ref().err());
     let estimate = rule.as_ref().err().or(unclear).map(|error| Estimate {
         rule: Rule::approximate(options.non_empty("rule").unwrap_or_default(), syntax),
         priority: unclear.map_or(priority, |_| explicit.unwrap_or(i64::MAX)),
         error: error.clone(),
     });
     RouterSpec {
-        name: named.name.clone(),
+        name: group.name.clone(),
         priority,
         estimate,
         text,
@@ -134,9 +143,9 @@ fn router(service: &str, named: &LabelGroup, link: &ServiceRef, problems: &mut V
         middlewares: options.strings("middlewares"),
         service: match options.text("service") {
             Some(name) if !name.is_empty() => ServiceRef::Named(name.to_string()),
-            _ => link.clone(),
+            _ => default_service.clone(),
         },
-        refused: named.refused.clone().or_else(|| tls_options(&options)),
+        refused: group.refused.clone().or_else(|| tls_options(&options)),
         tls: tls(&options),
     }
 }

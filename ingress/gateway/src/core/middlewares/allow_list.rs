@@ -41,8 +41,8 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for AllowList {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let address = self.strategy.address(pass);
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let address = self.strategy.address(context);
         let is_allowed =
             address.is_some_and(|address| self.networks.iter().any(|network| network.contains(&address)));
         if is_allowed {

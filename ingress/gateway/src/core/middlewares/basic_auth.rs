@@ -75,8 +75,8 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for BasicAuth {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let credentials = pass.header(&AUTHORIZATION).and_then(credentials);
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let credentials = context.header(&AUTHORIZATION).and_then(credentials);
         let Some((name, _)) = credentials.filter(|(name, password)| self.verify(name, password)) else {
             let reply = Reply::with_text(StatusCode::UNAUTHORIZED, "401 Unauthorized\n");
             return Flow::Reply(reply.with_header(WWW_AUTHENTICATE, self.challenge.clone()));
@@ -84,11 +84,11 @@ impl Middleware for BasicAuth {
         if let Some(header) = &self.name_header {
             // If the name is not a valid header value, an empty value still replaces the client's own header.
             let value = HeaderValue::from_str(&name).unwrap_or(HeaderValue::from_static(""));
-            pass.remove_client_headers(|name| name == header.as_str().replace('_', "-"));
-            pass.edit(HeaderEdit::Set(header.clone(), value));
+            context.remove_client_headers(|name| name == header.as_str().replace('_', "-"));
+            context.edit(HeaderEdit::Set(header.clone(), value));
         }
         if self.removes_header {
-            pass.edit(HeaderEdit::Remove(AUTHORIZATION));
+            context.edit(HeaderEdit::Remove(AUTHORIZATION));
         }
         Flow::Next
     }

@@ -19,10 +19,10 @@ use crate::feed::Hosts;
 pub type Uptime = Duration;
 
 pub trait Middleware: Debug + Send + Sync {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow;
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow;
 
     /// Changes the response. Called only if this middleware let the request pass.
-    fn response(&self, _passed: &mut ResponseContext<'_>) {}
+    fn response(&self, _context: &mut ResponseContext<'_>) {}
 
     /// Whether the middleware restricts which clients may pass. Its router then matches every spelling of its
     /// path; see [`path`].

@@ -36,15 +36,15 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for ErrorPages {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
         if self.query.contains("{url}") {
-            pass.state.url = pass.url();
+            context.state.url = context.url();
         }
         Flow::Next
     }
 
-    fn response(&self, passed: &mut ResponseContext<'_>) {
-        let status = passed.status.as_u16();
+    fn response(&self, context: &mut ResponseContext<'_>) {
+        let status = context.status.as_u16();
         if !self.statuses.iter().any(|range| range.contains(&status)) {
             return;
         }
@@ -53,8 +53,8 @@ impl Middleware for ErrorPages {
             .query
             .replace("{status}", &status)
             .replace("{originalStatus}", &status);
-        let path = path.replace("{url}", &escape(&passed.state.url));
-        passed.changes.page = Some(ErrorPage {
+        let path = path.replace("{url}", &escape(&context.state.url));
+        context.changes.page = Some(ErrorPage {
             service: self.service.clone(),
             path,
         });

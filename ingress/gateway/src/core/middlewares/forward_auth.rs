@@ -84,12 +84,12 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for ForwardAuth {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        match pass.subresponse.take() {
-            None => Flow::Subrequest(self.subrequest(pass)),
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        match context.subresponse.take() {
+            None => Flow::Subrequest(self.subrequest(context)),
             Some(None) => Flow::Reply(Reply::new(StatusCode::INTERNAL_SERVER_ERROR)),
             Some(Some(response)) if response.status.is_success() => {
-                self.admit(pass, &response.headers);
+                self.admit(context, &response.headers);
                 Flow::Next
             }
             Some(Some(response)) => match &self.sign_in {
@@ -101,8 +101,8 @@ impl Middleware for ForwardAuth {
         }
     }
 
-    fn response(&self, passed: &mut ResponseContext<'_>) {
-        if self.cookies.is_empty() || passed.state.cookies.is_empty() {
+    fn response(&self, context: &mut ResponseContext<'_>) {
+        if self.cookies.is_empty() || context.state.cookies.is_empty() {
             return;
         }
         let is_ours = |cookie: &HeaderValue| {
@@ -113,15 +113,15 @@ impl Middleware for ForwardAuth {
                 .unwrap_or_default();
             self.cookies.iter().any(|ours| ours.as_bytes() == name)
         };
-        let own = edited(passed.headers, &passed.changes.headers, &SET_COOKIE);
-        let kept = own.into_iter().filter(|cookie| !is_ours(cookie));
-        let added = passed.state.cookies.iter().filter(|cookie| is_ours(cookie));
-        let cookies: Vec<HeaderEdit> = kept
+        let existing = edited(context.headers, &context.changes.headers, &SET_COOKIE);
+        let retained = existing.into_iter().filter(|cookie| !is_ours(cookie));
+        let added = context.state.cookies.iter().filter(|cookie| is_ours(cookie));
+        let cookies: Vec<HeaderEdit> = retained
             .chain(added)
             .map(|cookie| HeaderEdit::Add(SET_COOKIE, cookie.clone()))
             .collect();
-        passed.changes.headers.push(HeaderEdit::Remove(SET_COOKIE));
-        passed.changes.headers.extend(cookies);
+        context.changes.headers.push(HeaderEdit::Remove(SET_COOKIE));
+        context.changes.headers.extend(cookies);
     }
 
     fn restricts_access(&self) -> bool {
@@ -149,8 +149,8 @@ impl Middleware for ForwardAuth {
 }
 
 impl ForwardAuth {
-    fn subrequest(&self, pass: &RequestContext<'_>) -> Subrequest {
-        let all = pass.headers();
+    fn subrequest(&self, context: &RequestContext<'_>) -> Subrequest {
+        let all = context.headers();
         let connection_options = all
             .get_all(CONNECTION)
             .iter()
@@ -169,15 +169,15 @@ impl ForwardAuth {
         };
         let sent = all.iter().filter(|(name, _)| is_sent(name));
         let mut headers: HeaderMap = sent.map(|(name, value)| (name.clone(), value.clone())).collect();
-        let request = pass.request;
-        let is_https = pass.is_https();
+        let request = context.request;
+        let is_https = context.is_https();
         let authority = request.authority();
         let port = authority
             .rsplit_once(':')
             .map(|(_, port)| port)
             .filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
         let forwarded = [
-            ("x-forwarded-for", self.forwarded_for(pass)),
+            ("x-forwarded-for", self.forwarded_for(context)),
             ("x-forwarded-method", request.method.to_string()),
             (
                 "x-forwarded-proto",
@@ -188,7 +188,7 @@ impl ForwardAuth {
                 "x-forwarded-port",
                 port.unwrap_or(if is_https { "443" } else { "80" }).to_string(),
             ),
-            ("x-forwarded-uri", pass.path_and_query().to_string()),
+            ("x-forwarded-uri", context.path_and_query().to_string()),
         ];
         for (name, value) in forwarded {
             // Only the path could contain characters that are invalid in a header, and those are already
@@ -211,22 +211,22 @@ impl ForwardAuth {
     }
 
     /// The value of `X-Forwarded-For`. A trusted proxy's value is kept, because that proxy knows the client.
-    fn forwarded_for(&self, pass: &RequestContext<'_>) -> String {
-        let client = pass.request.client.to_canonical();
-        let before = pass
+    fn forwarded_for(&self, context: &RequestContext<'_>) -> String {
+        let client = context.request.client.to_canonical();
+        let previous_hops = context
             .request
             .headers
             .get("x-forwarded-for")
-            .filter(|_| pass.trusted.contains(client));
-        match before.and_then(|value| value.to_str().ok()) {
-            Some(before) => format!("{before}, {client}"),
+            .filter(|_| context.trusted.contains(client));
+        match previous_hops.and_then(|value| value.to_str().ok()) {
+            Some(previous_hops) => format!("{previous_hops}, {client}"),
             None => client.to_string(),
         }
     }
 
     /// Copies the identity headers from the authentication service's response to the request, and removes any
     /// that the client sent itself.
-    fn admit(&self, pass: &mut RequestContext<'_>, response: &HeaderMap) {
+    fn admit(&self, context: &mut RequestContext<'_>, response: &HeaderMap) {
         let is_listed = |name: &str| {
             let matches_pattern = self
                 .response_pattern
@@ -238,15 +238,17 @@ impl ForwardAuth {
                     .iter()
                     .any(|listed| listed.as_str().replace('_', "-") == name)
         };
-        pass.remove_client_headers(is_listed);
+        context.remove_client_headers(is_listed);
         let added = response
             .iter()
             .filter(|(name, _)| is_listed(&name.as_str().replace('_', "-")));
-        pass.changes
+        context
+            .changes
             .headers
             .extend(added.map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone())));
         if !self.cookies.is_empty() {
-            pass.state
+            context
+                .state
                 .cookies
                 .extend(response.get_all(SET_COOKIE).iter().cloned());
         }
@@ -282,11 +284,7 @@ impl ForwardAuth {
             .address
             .authority()
             .map_or("", |authority| authority.as_str());
-        let folder = self
-            .address
-            .path()
-            .rsplit_once('/')
-            .map_or("", |(folder, _)| folder);
+        let dir = self.address.path().rsplit_once('/').map_or("", |(dir, _)| dir);
         let has_scheme = location
             .split_once(':')
             .is_some_and(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()));
@@ -294,7 +292,7 @@ impl ForwardAuth {
             _ if has_scheme => location.to_string(),
             _ if location.starts_with("//") => format!("{scheme}:{location}"),
             _ if location.starts_with('/') => format!("{scheme}://{authority}{location}"),
-            _ => format!("{scheme}://{authority}{folder}/{location}"),
+            _ => format!("{scheme}://{authority}{dir}/{location}"),
         }
     }
 }

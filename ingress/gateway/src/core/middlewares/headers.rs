@@ -112,12 +112,12 @@ fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, String> {
     }
     for (option, other, name, value) in FLAG_OPTIONS {
         let is_on = options.flag(option)?;
-        let own = if other.is_empty() {
+        let custom = if other.is_empty() {
             None
         } else {
             options.non_empty(other)
         };
-        match own {
+        match custom {
             Some(value) => edits.push(HeaderEdit::Set(name, header_value(value)?)),
             None if is_on => edits.push(HeaderEdit::Set(name, HeaderValue::from_static(value))),
             None => (),
@@ -138,36 +138,36 @@ fn edits(options: &Options<'_>, option: &str) -> Result<Vec<HeaderEdit>, String>
 }
 
 impl Middleware for Headers {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
         // Check the host before any header changes, because `Host` may be rewritten for the service.
-        if !self.hosts.is_empty() && !self.hosts.iter().any(|host| host == pass.request.host) {
+        if !self.hosts.is_empty() && !self.hosts.iter().any(|host| host == context.request.host) {
             return Flow::Reply(Reply::with_text(StatusCode::INTERNAL_SERVER_ERROR, "Bad Host"));
         }
         if let Some(cors) = &self.cors {
-            if let Some(reply) = cors.preflight(pass) {
+            if let Some(reply) = cors.preflight(context) {
                 return Flow::Reply(reply);
             }
-            pass.state.origin = pass.header(&ORIGIN).cloned();
+            context.state.origin = context.header(&ORIGIN).cloned();
         }
-        pass.state.is_tls = pass.is_https();
-        pass.changes.headers.extend_from_slice(&self.request);
+        context.state.is_tls = context.is_https();
+        context.changes.headers.extend_from_slice(&self.request);
         Flow::Next
     }
 
-    fn response(&self, passed: &mut ResponseContext<'_>) {
+    fn response(&self, context: &mut ResponseContext<'_>) {
         if let Some(value) = self
             .hsts
             .as_ref()
-            .filter(|_| passed.state.is_tls || self.forces_hsts)
+            .filter(|_| context.state.is_tls || self.forces_hsts)
         {
-            passed
+            context
                 .changes
                 .headers
                 .push(HeaderEdit::Set(header::STRICT_TRANSPORT_SECURITY, value.clone()));
         }
-        passed.changes.headers.extend_from_slice(&self.response);
+        context.changes.headers.extend_from_slice(&self.response);
         if let Some(cors) = &self.cors {
-            cors.response(passed);
+            cors.response(context);
         }
     }
 

@@ -43,8 +43,8 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for InFlight {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let key = self.source.key(pass, &self.keys);
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let key = self.source.key(context, &self.keys);
         let mut counts = self.counts.lock();
         let count = counts.get(&key).copied().unwrap_or_default();
         if count >= self.amount {
@@ -52,7 +52,7 @@ impl Middleware for InFlight {
         }
         counts.insert(key, count + 1);
         drop(counts);
-        pass.state.guards.push(Box::new(Slot {
+        context.state.guards.push(Box::new(Slot {
             key,
             counts: Arc::clone(&self.counts),
         }));

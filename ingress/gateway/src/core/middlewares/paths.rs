@@ -61,29 +61,29 @@ pub fn replace_path_regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn
 }
 
 impl Middleware for AddPrefix {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let path = format!("{}{}", self.0, pass.path_and_query().path());
-        pass.set_path(&path)
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let path = format!("{}{}", self.0, context.path_and_query().path());
+        context.set_path(&path)
     }
 }
 
 impl Middleware for StripPrefix {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let path = pass.path_and_query().path();
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let path = context.path_and_query().path();
         let found = self
             .0
             .iter()
             .find_map(|prefix| Some((prefix, path::strip_prefix(path, prefix)?.to_string())));
         match found {
-            Some((prefix, rest)) => strip(pass, prefix, &rest),
+            Some((prefix, rest)) => strip(context, prefix, &rest),
             None => Flow::Next,
         }
     }
 }
 
 impl Middleware for StripPrefixRegex {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let path = pass.path_and_query().path();
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let path = context.path_and_query().path();
         let decoded = path::decode(path, |_| false);
         let found = self.0.iter().find_map(|regex| {
             let matched = regex
@@ -95,40 +95,40 @@ impl Middleware for StripPrefixRegex {
             ))
         });
         match found {
-            Some((prefix, rest)) => strip(pass, &prefix, &rest),
+            Some((prefix, rest)) => strip(context, &prefix, &rest),
             None => Flow::Next,
         }
     }
 }
 
-fn strip(pass: &mut RequestContext<'_>, prefix: &str, rest: &str) -> Flow {
-    add_header(pass, FORWARDED_PREFIX, prefix);
-    pass.set_checked_path(rest)
+fn strip(context: &mut RequestContext<'_>, prefix: &str, rest: &str) -> Flow {
+    add_header(context, FORWARDED_PREFIX, prefix);
+    context.set_checked_path(rest)
 }
 
 impl Middleware for ReplacePath {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let old = pass.path_and_query().path().to_string();
-        add_header(pass, REPLACED_PATH, &old);
-        pass.set_path(&self.0)
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let old = context.path_and_query().path().to_string();
+        add_header(context, REPLACED_PATH, &old);
+        context.set_path(&self.0)
     }
 }
 
 impl Middleware for ReplacePathRegex {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let old = pass.path_and_query().path().to_string();
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let old = context.path_and_query().path().to_string();
         if !self.regex.is_match(&old) {
             return Flow::Next;
         }
-        add_header(pass, REPLACED_PATH, &old);
+        add_header(context, REPLACED_PATH, &old);
         let new = self.regex.replace_all(&old, self.replacement.as_str());
         // `?` belongs to the path here, as in Traefik.
-        pass.set_checked_path(&new.replace('?', "%3F"))
+        context.set_checked_path(&new.replace('?', "%3F"))
     }
 }
 
-fn add_header(pass: &mut RequestContext<'_>, name: HeaderName, value: &str) {
+fn add_header(context: &mut RequestContext<'_>, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
-        pass.edit(HeaderEdit::Add(name, value));
+        context.edit(HeaderEdit::Add(name, value));
     }
 }

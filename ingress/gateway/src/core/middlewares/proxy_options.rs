@@ -66,16 +66,16 @@ fn stricter(one: Option<u64>, other: Option<u64>) -> Option<u64> {
 }
 
 impl Middleware for ProxyOption {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let changes = &mut *pass.changes;
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let changes = &mut *context.changes;
         match self {
             ProxyOption::Compress => changes.compress = true,
             ProxyOption::Limit {
                 request,
-                response: answer,
+                response: max_response,
             } => {
                 changes.max_body = stricter(changes.max_body, *request);
-                changes.max_response_body = stricter(changes.max_response_body, *answer);
+                changes.max_response_body = stricter(changes.max_response_body, *max_response);
             }
             ProxyOption::Retry(attempts) => changes.attempts = changes.attempts.max(*attempts),
             ProxyOption::Noop => (),

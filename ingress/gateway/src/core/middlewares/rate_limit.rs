@@ -61,12 +61,12 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for RateLimit {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
         // An average of 0 means no limit, as in Traefik.
         if self.rate == 0.0 {
             return Flow::Next;
         }
-        match self.take(self.source.key(pass, &self.keys), pass.now) {
+        match self.take(self.source.key(context, &self.keys), context.now) {
             Ok(()) => Flow::Next,
             Err(seconds) => {
                 let seconds = HeaderValue::from(seconds.ceil() as u64);

@@ -32,9 +32,9 @@ struct RedirectRegex {
 
 pub fn scheme(options: &Options<'_>, settings: &Settings) -> Result<Arc<dyn Middleware>, String> {
     let scheme = options.required("scheme")?.to_lowercase();
-    let written = options.non_empty("port");
+    let explicit_port = options.non_empty("port");
     let https = settings.https_port.to_string();
-    let port = written.unwrap_or(if scheme == "https" { &https } else { "" });
+    let port = explicit_port.unwrap_or(if scheme == "https" { &https } else { "" });
     if !port.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!("`{port}` is no port"));
     }
@@ -48,7 +48,7 @@ pub fn scheme(options: &Options<'_>, settings: &Settings) -> Result<Arc<dyn Midd
         } else {
             format!(":{port}")
         },
-        has_port: written.is_some(),
+        has_port: explicit_port.is_some(),
         is_permanent: options.flag("permanent")?,
         scheme,
     }))
@@ -63,9 +63,9 @@ pub fn regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for RedirectScheme {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let current = if pass.is_https() { "https" } else { "http" };
-        let authority = pass.request.authority();
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let current = if context.is_https() { "https" } else { "http" };
+        let authority = context.request.authority();
         let port = authority
             .rfind(':')
             .filter(|at| !authority[*at..].contains(']'))
@@ -78,8 +78,13 @@ impl Middleware for RedirectScheme {
         if current == self.scheme && (port == self.port || !self.has_port) {
             return Flow::Next;
         }
-        let url = format!("{}://{host}{}{}", self.scheme, self.port, pass.path_and_query());
-        redirect(pass, &url, self.is_permanent)
+        let url = format!(
+            "{}://{host}{}{}",
+            self.scheme,
+            self.port,
+            context.path_and_query()
+        );
+        redirect(context, &url, self.is_permanent)
     }
 
     fn redirects(&self) -> bool {
@@ -88,8 +93,8 @@ impl Middleware for RedirectScheme {
 }
 
 impl Middleware for RedirectRegex {
-    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
-        let old = pass.url();
+    fn request(&self, context: &mut RequestContext<'_>) -> Flow {
+        let old = context.url();
         if !self.regex.is_match(&old) {
             return Flow::Next;
         }
@@ -97,7 +102,7 @@ impl Middleware for RedirectRegex {
         if new == old {
             return Flow::Next;
         }
-        redirect(pass, &new, self.is_permanent)
+        redirect(context, &new, self.is_permanent)
     }
 
     fn redirects(&self) -> bool {
@@ -107,8 +112,8 @@ impl Middleware for RedirectRegex {
 
 /// Builds a redirect. Methods other than GET get 307 or 308, so that clients repeat the request with the same
 /// method and body.
-fn redirect(pass: &RequestContext<'_>, url: &str, is_permanent: bool) -> Flow {
-    let status = match (pass.request.method == Method::GET, is_permanent) {
+fn redirect(context: &RequestContext<'_>, url: &str, is_permanent: bool) -> Flow {
+    let status = match (context.request.method == Method::GET, is_permanent) {
         (true, true) => StatusCode::MOVED_PERMANENTLY,
         (true, false) => StatusCode::FOUND,
         (false, true) => StatusCode::PERMANENT_REDIRECT,

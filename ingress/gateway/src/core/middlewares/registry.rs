@@ -13,8 +13,8 @@ use crate::feed::Hosts;
 
 #[derive(Debug, Default)]
 pub struct Registry {
-    pub items: Vec<Entry>,
-    /// Positions in `items`, by service and by name in lower case.
+    pub entries: Vec<Entry>,
+    /// Positions in `entries`, by service and by name in lower case.
     positions: HashMap<(String, String), usize>,
 }
 
@@ -65,17 +65,18 @@ impl Registry {
         definitions: &[Definition<'_>],
         settings: &Settings,
         target: &dyn Fn(&str, Owner<'_>) -> Result<String, String>,
-        former: Option<&Registry>,
+        previous: Option<&Registry>,
     ) -> (Registry, Vec<Problem>) {
         let mut registry = Registry::default();
         let mut problems = Vec::new();
         for Definition { owner, hosts, spec } in definitions.iter().copied() {
             let name = lookup_key(&spec.name);
-            let before = former.and_then(|former| former.items.get(former.position(owner.service, &name)?));
+            let before =
+                previous.and_then(|previous| previous.entries.get(previous.position(owner.service, &name)?));
             let same =
-                before.filter(|item| item.spec.fields == spec.fields && item.spec.refused == spec.refused);
-            let built = same.map_or_else(|| build(spec, settings), |item| item.built.clone());
-            let mut item = Entry {
+                before.filter(|entry| entry.spec.fields == spec.fields && entry.spec.refused == spec.refused);
+            let built = same.map_or_else(|| build(spec, settings), |entry| entry.built.clone());
+            let mut entry = Entry {
                 service: owner.service.to_string(),
                 stack: owner.stack.to_string(),
                 bound_middlewares: owner.bound_middlewares.to_vec(),
@@ -84,29 +85,29 @@ impl Registry {
                 built,
                 resolved_to: String::new(),
             };
-            let warning = item.bind(&Scope {
+            let warning = entry.bind(&Scope {
                 hosts,
                 target: &|name| target(name, owner),
             });
-            let error = item
+            let error = entry
                 .built
                 .as_ref()
                 .err()
                 .map(|text| (Severity::Error, text.clone()));
             let found = error.or(warning.map(|text| (Severity::Warning, text)));
-            problems.extend(found.map(|(grade, text)| Problem {
-                service: item.service.clone(),
-                ..Problem::new(grade, &spec.label, text)
+            problems.extend(found.map(|(severity, text)| Problem {
+                service: entry.service.clone(),
+                ..Problem::new(severity, &spec.label, text)
             }));
             registry
                 .positions
-                .insert((item.service.clone(), name), registry.items.len());
-            registry.items.push(item);
+                .insert((entry.service.clone(), name), registry.entries.len());
+            registry.entries.push(entry);
         }
         (registry, problems)
     }
 
-    /// Returns the position in `items` of a middleware that `service` defines. `name` must be in lower case.
+    /// Returns the position in `entries` of a middleware that `service` defines. `name` must be in lower case.
     pub fn position(&self, service: &str, name: &str) -> Option<usize> {
         self.positions
             .get(&(service.to_string(), name.to_string()))

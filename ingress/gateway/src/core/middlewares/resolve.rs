@@ -42,8 +42,8 @@ enum SearchScope<'a> {
 impl<'a> Resolver<'a> {
     pub fn new(registry: &'a Registry) -> Resolver<'a> {
         let mut defined: HashMap<_, Vec<usize>> = HashMap::new();
-        for (position, item) in registry.items.iter().enumerate() {
-            let Owner { service, stack, .. } = item.owner();
+        for (position, entry) in registry.entries.iter().enumerate() {
+            let Owner { service, stack, .. } = entry.owner();
             let scopes = match service {
                 "" => vec![SearchScope::Gateway, SearchScope::All],
                 _ => vec![
@@ -55,7 +55,7 @@ impl<'a> Resolver<'a> {
             };
             for scope in scopes {
                 defined
-                    .entry((lookup_key(&item.spec.name), scope))
+                    .entry((lookup_key(&entry.spec.name), scope))
                     .or_default()
                     .push(position);
             }
@@ -96,7 +96,7 @@ impl<'a> Resolver<'a> {
         let middlewares =
             found
                 .into_iter()
-                .filter_map(|position| match &self.registry.items[position].kind {
+                .filter_map(|position| match &self.registry.entries[position].kind {
                     Ok(Kind::Single(middleware)) => Some(Arc::clone(middleware)),
                     Ok(Kind::Chain(_)) | Err(_) => None,
                 });
@@ -121,7 +121,7 @@ impl<'a> Resolver<'a> {
             .split_once('@')
             .map_or("", |(_, provider)| provider.trim());
         let is_bound = owner.bound_middlewares.contains(&reference.to_lowercase());
-        let order = match (provider, owner.service) {
+        let scopes = match (provider, owner.service) {
             ("" | "swarm" | "docker", _) if is_bound => vec![service, stack],
             _ if is_bound => vec![SearchScope::Gateway, service, stack],
             ("swarm" | "docker", "") => vec![SearchScope::Services, SearchScope::Gateway],
@@ -130,14 +130,14 @@ impl<'a> Resolver<'a> {
             ("swarm" | "docker", _) => vec![service, stack, SearchScope::Services, SearchScope::Gateway],
             _ => vec![SearchScope::Gateway, service, stack, SearchScope::Services],
         };
-        let mut keys = order.into_iter().map(|scope| (lookup_key(reference), scope));
+        let mut keys = scopes.into_iter().map(|scope| (lookup_key(reference), scope));
         let Some(key) = keys.find(|key| self.defined.contains_key(key)) else {
-            let why = if is_bound {
+            let detail = if is_bound {
                 " any more, and no other stack may replace it"
             } else {
                 ""
             };
-            return Err(format!("there is no middleware `{reference}`{why}"));
+            return Err(format!("there is no middleware `{reference}`{detail}"));
         };
         if let Some(found) = self.cache.get(&key) {
             return found.clone();
@@ -157,9 +157,9 @@ impl<'a> Resolver<'a> {
             if self.are_equivalent(&found, &theirs) {
                 continue;
             }
-            let first = &registry.items[positions[0]];
-            let other = &registry.items[*position];
-            let why = match (first.owner().service, other.owner().service) {
+            let first = &registry.entries[positions[0]];
+            let other = &registry.entries[*position];
+            let reason = match (first.owner().service, other.owner().service) {
                 ("", service) | (service, "") => format!(
                     "the gateway and the service `{service}` both define it; write `{reference}@file` or `{reference}@swarm`"
                 ),
@@ -170,15 +170,15 @@ impl<'a> Resolver<'a> {
                 }
                 (one, two) => format!("the services `{one}` and `{two}` define it with different labels"),
             };
-            return Err(format!("its middleware `{reference}` is ambiguous: {why}"));
+            return Err(format!("its middleware `{reference}` is ambiguous: {reason}"));
         }
         Ok(found)
     }
 
     fn expand(&mut self, reference: &str, position: usize) -> Resolved {
         let registry = self.registry;
-        let item = &registry.items[position];
-        match &item.kind {
+        let entry = &registry.entries[position];
+        match &entry.kind {
             Err(error) => Err(format!("its middleware `{reference}` is wrong: {error}")),
             Ok(Kind::Single(_)) => Ok(vec![position]),
             Ok(Kind::Chain(_)) if self.expanding.contains(&position) => {
@@ -187,7 +187,7 @@ impl<'a> Resolver<'a> {
             Ok(Kind::Chain(_)) if self.expanding.len() >= MAX_MIDDLEWARES => Err(too_many()),
             Ok(Kind::Chain(references)) => {
                 self.expanding.push(position);
-                let found = self.resolve_list(references, item.owner());
+                let found = self.resolve_list(references, entry.owner());
                 self.expanding.pop();
                 found
             }
@@ -196,8 +196,8 @@ impl<'a> Resolver<'a> {
 
     fn are_equivalent(&self, left: &[usize], right: &[usize]) -> bool {
         let identity = |position: &usize| {
-            let item = &self.registry.items[*position];
-            (&item.spec.fields, &item.resolved_to)
+            let entry = &self.registry.entries[*position];
+            (&entry.spec.fields, &entry.resolved_to)
         };
         left.iter().map(identity).eq(right.iter().map(identity))
     }

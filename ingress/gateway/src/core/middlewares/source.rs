@@ -61,12 +61,14 @@ impl Source {
     }
 
     /// A keyed hash that identifies the request's source.
-    pub fn key(&self, pass: &RequestContext<'_>, keys: &RandomState) -> u64 {
+    pub fn key(&self, context: &RequestContext<'_>, keys: &RandomState) -> u64 {
         match self {
             // Without a valid address in the header, the proxy itself is the source.
-            Source::Address(strategy) => keys.hash_one(strategy.address(pass).unwrap_or(pass.request.client)),
-            Source::Header(name) => keys.hash_one(pass.header(name).map(|value| value.as_bytes())),
-            Source::Host => keys.hash_one(pass.request.host),
+            Source::Address(strategy) => {
+                keys.hash_one(strategy.address(context).unwrap_or(context.request.client))
+            }
+            Source::Header(name) => keys.hash_one(context.header(name).map(|value| value.as_bytes())),
+            Source::Host => keys.hash_one(context.request.host),
         }
     }
 }
@@ -80,16 +82,19 @@ impl IpStrategy {
         let depth = options
             .number::<usize>(&format!("{name}.depth"))?
             .unwrap_or_default();
-        let outside = options.list(&format!("{name}.excludedips"));
+        let excluded = options.list(&format!("{name}.excludedips"));
         let ipv6_bits = options.number::<u8>(&format!("{name}.ipv6subnet"))?;
         if ipv6_bits.is_some_and(|bits| !(1..=128).contains(&bits)) {
             return Err(format!("`{name}.ipv6subnet` must be between 1 and 128"));
         }
-        let selector = match (depth, outside.is_empty()) {
+        let selector = match (depth, excluded.is_empty()) {
             (0, true) => AddressSelector::Peer,
-            (0, false) => {
-                AddressSelector::Excluding(outside.into_iter().map(parse_network).collect::<Result<_, _>>()?)
-            }
+            (0, false) => AddressSelector::Excluding(
+                excluded
+                    .into_iter()
+                    .map(parse_network)
+                    .collect::<Result<_, _>>()?,
+            ),
             (depth, _) => AddressSelector::Depth(depth),
         };
         Ok(IpStrategy { selector, ipv6_bits })
@@ -97,14 +102,14 @@ impl IpStrategy {
 
     /// Returns the client's address. `None` if the strategy needs `X-Forwarded-For`, but the address is
     /// missing there or the peer is not trusted.
-    pub fn address(&self, pass: &RequestContext<'_>) -> Option<IpAddr> {
+    pub fn address(&self, context: &RequestContext<'_>) -> Option<IpAddr> {
         const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-        let peer = pass.request.client;
+        let peer = context.request.client;
         let address = match &self.selector {
             AddressSelector::Peer => peer,
-            _ if !pass.trusted.contains(peer) => return None,
+            _ if !context.trusted.contains(peer) => return None,
             selector => {
-                let values = pass.request.headers.get_all(FORWARDED_FOR).iter();
+                let values = context.request.headers.get_all(FORWARDED_FOR).iter();
                 let texts: Vec<&str> = values
                     .filter_map(|value| value.to_str().ok())
                     .flat_map(|value| value.split(','))

@@ -182,12 +182,12 @@ impl<'a> Translator<'a> {
     }
 
     /// Consumes at most `max` bytes that satisfy the predicate. It must not stop inside a character.
-    fn take_while(&mut self, max: usize, is_wanted: impl Fn(u8) -> bool) -> &'a str {
+    fn take_while(&mut self, max: usize, predicate: impl Fn(u8) -> bool) -> &'a str {
         let length = self
             .rest
             .bytes()
             .take(max)
-            .take_while(|byte| is_wanted(*byte))
+            .take_while(|byte| predicate(*byte))
             .count();
         let (taken, rest) = self.rest.split_at(length);
         self.rest = rest;

@@ -49,7 +49,7 @@ impl Default for FrameRewriter {
 impl FrameRewriter {
     /// Processes the next bytes from the client, and appends the input for the HTTP/2 parser to `out`.
     pub fn encode(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) -> FrameStats {
-        let mut heads = FrameStats::default();
+        let mut stats = FrameStats::default();
         while !bytes.is_empty() {
             let (passed, rest) = bytes.split_at(self.passthrough.min(bytes.len()));
             out.extend_from_slice(passed);
@@ -60,23 +60,23 @@ impl FrameRewriter {
             if self.missing() == 0 {
                 self.passthrough = FRAME_HEADER_LEN + payload_len(&self.buffered) - self.buffered.len();
                 let frame = std::mem::take(&mut self.buffered);
-                heads.frames += 1;
+                stats.frames += 1;
                 if matches!(frame[3], HEADERS | CONTINUATION) {
-                    heads.requests += usize::from(frame[3] == HEADERS);
-                    heads.bytes += payload_len(&frame);
+                    stats.requests += usize::from(frame[3] == HEADERS);
+                    stats.bytes += payload_len(&frame);
                 }
                 out.extend(with_encoded_path(&frame).unwrap_or(frame));
             }
         }
-        heads
+        stats
     }
 
     /// Returns how many more bytes are needed to inspect the current frame.
     fn missing(&self) -> usize {
-        let is_needed_whole = self.buffered.len() >= FRAME_HEADER_LEN
+        let needs_payload = self.buffered.len() >= FRAME_HEADER_LEN
             && self.buffered[3] == HEADERS
             && payload_len(&self.buffered) <= MAX_FRAME_SIZE;
-        let payload = if is_needed_whole {
+        let payload = if needs_payload {
             payload_len(&self.buffered)
         } else {
             0

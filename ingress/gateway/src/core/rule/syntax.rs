@@ -236,8 +236,8 @@ impl<'a> Parser<'a> {
     }
 
     fn error(&self, text: &str) -> String {
-        let place = self.text[..self.at].chars().count() + 1;
-        format!("character {place} of the rule: {text}")
+        let column = self.text[..self.at].chars().count() + 1;
+        format!("character {column} of the rule: {text}")
     }
 }
 
@@ -247,7 +247,7 @@ impl Display for Expression {
             Expression::Call(call) => call.fmt(f),
             Expression::Not(inner) => {
                 f.write_char('!')?;
-                inner.part(f, !matches!(**inner, Expression::And(_) | Expression::Or(_)))
+                inner.fmt_operand(f, !matches!(**inner, Expression::And(_) | Expression::Or(_)))
             }
             Expression::And(parts) => list(f, parts, " && ", |part| {
                 !matches!(part, Expression::And(_) | Expression::Or(_))
@@ -258,7 +258,7 @@ impl Display for Expression {
 }
 
 impl Expression {
-    fn part(&self, f: &mut Formatter<'_>, is_bare: bool) -> fmt::Result {
+    fn fmt_operand(&self, f: &mut Formatter<'_>, is_bare: bool) -> fmt::Result {
         if is_bare {
             write!(f, "{self}")
         } else {
@@ -277,7 +277,7 @@ fn list(
         if index > 0 {
             f.write_str(operator)?;
         }
-        part.part(f, is_bare(part))?;
+        part.fmt_operand(f, is_bare(part))?;
     }
     Ok(())
 }

@@ -29,14 +29,17 @@ pub fn to_v3(expression: &Expression, syntax: Syntax) -> Expression {
     }
 }
 
-fn translate(written: &Call, syntax: Syntax) -> Expression {
-    let values: Vec<&str> = written.values.iter().map(String::as_str).collect();
-    let any = |one: &dyn Fn(&str) -> Expression| {
-        join(values.iter().map(|value| one(value)).collect(), Expression::Or)
+fn translate(original: &Call, syntax: Syntax) -> Expression {
+    let values: Vec<&str> = original.values.iter().map(String::as_str).collect();
+    let any = |translate_value: &dyn Fn(&str) -> Expression| {
+        join(
+            values.iter().map(|value| translate_value(value)).collect(),
+            Expression::Or,
+        )
     };
-    match (written.name, &values[..]) {
+    match (original.name, &values[..]) {
         // A matcher without values is invalid in both versions.
-        (_, []) => Expression::Call(written.clone()),
+        (_, []) => Expression::Call(original.clone()),
         ("Host" | "HostHeader", _) => any(&|value| host(value, "Host")),
         ("HostRegexp", _) => any(&|value| {
             host(
@@ -56,17 +59,17 @@ fn translate(written: &Call, syntax: Syntax) -> Expression {
             Some(pattern) => call("PathRegexp", &[&format!("^{pattern}")]),
             None => call("PathPrefix", &[value]),
         }),
-        ("Method" | "ClientIP", _) => any(&|value| call(written.name, &[value])),
+        ("Method" | "ClientIP", _) => any(&|value| call(original.name, &[value])),
         ("Headers", values) => call("Header", values),
         ("HeadersRegexp", values) => call("HeaderRegexp", values),
         ("Query", _) => {
             let pairs: Option<Vec<_>> = values.iter().map(|value| value.split_once('=')).collect();
             match pairs {
                 Some(pairs) => join(pairs.into_iter().map(query).collect(), Expression::And),
-                None => Expression::Call(written.clone()),
+                None => Expression::Call(original.clone()),
             }
         }
-        _ => Expression::Call(written.clone()),
+        _ => Expression::Call(original.clone()),
     }
 }
 

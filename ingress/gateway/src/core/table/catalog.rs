@@ -50,68 +50,72 @@ pub struct RouterStatus {
 }
 
 impl Catalog {
-    pub fn new(feed: &Feed, former: Option<&Catalog>) -> Catalog {
+    pub fn new(feed: &Feed, previous: Option<&Catalog>) -> Catalog {
         let (settings, problems) = Settings::read(&feed.settings);
         Catalog {
             settings,
             problems,
-            keys: former.map(|former| former.keys.clone()).unwrap_or_default(),
+            keys: previous.map(|previous| previous.keys.clone()).unwrap_or_default(),
             ..Catalog::default()
         }
     }
 
     /// Parses a service's labels. Reuses the previous catalog's result if they are unchanged, because a new feed arrives with every change of any task.
-    pub fn parse_labels(&mut self, service: &ExposedService, former: Option<&Catalog>) -> Arc<ParsedLabels> {
+    pub fn parse_labels(
+        &mut self,
+        service: &ExposedService,
+        previous: Option<&Catalog>,
+    ) -> Arc<ParsedLabels> {
         let hash = self
             .keys
             .each_ref()
             .map(|key| key.hash_one((&service.name, &service.labels)));
-        let same = former
-            .and_then(|former| former.parsed.get(&service.name))
-            .filter(|read| read.hash == hash);
+        let same = previous
+            .and_then(|previous| previous.parsed.get(&service.name))
+            .filter(|cached| cached.hash == hash);
         let parsed = same.map_or_else(
             || Arc::new(labels::parse(&service.name, &service.labels)),
-            |read| Arc::clone(&read.labels),
+            |cached| Arc::clone(&cached.labels),
         );
-        let read = CachedLabels {
+        let cached = CachedLabels {
             hash,
             labels: Arc::clone(&parsed),
         };
-        self.parsed.insert(service.name.clone(), read);
+        self.parsed.insert(service.name.clone(), cached);
         parsed
     }
 
     /// Returns the reason why the entire service is not served, if any. The reason is empty if the service
     /// asks for no route.
-    pub fn exclusion_reason(&self, one: &RoutedService<'_>) -> Option<String> {
+    pub fn exclusion_reason(&self, routed: &RoutedService<'_>) -> Option<String> {
         let not_enabled = || Some("its service has no label traefik.enable=true".to_string());
-        match one.config.exposure {
+        match routed.config.exposure {
             Exposure::No => Some(String::new()),
             Exposure::Misconfigured => not_enabled(),
             Exposure::Implied if self.settings.is_strict => not_enabled(),
             Exposure::Implied | Exposure::Yes => self
-                .unmet_constraint(one)
-                .map(|wanted| format!("its service has no label traefik.constraint-label={wanted}")),
+                .unmet_constraint(routed)
+                .map(|required| format!("its service has no label traefik.constraint-label={required}")),
         }
     }
 
-    fn unmet_constraint(&self, one: &RoutedService<'_>) -> Option<&String> {
-        let wanted = self.settings.constraint.as_ref();
-        wanted.filter(|wanted| one.config.constraint.as_ref() != Some(*wanted))
+    fn unmet_constraint(&self, routed: &RoutedService<'_>) -> Option<&String> {
+        let required = self.settings.constraint.as_ref();
+        required.filter(|required| routed.config.constraint.as_ref() != Some(*required))
     }
 
-    pub fn record_excluded(&mut self, one: &RoutedService<'_>) {
-        let reason = self.exclusion_reason(one).unwrap_or_default();
+    pub fn record_excluded(&mut self, routed: &RoutedService<'_>) {
+        let reason = self.exclusion_reason(routed).unwrap_or_default();
         if !reason.is_empty() {
-            for spec in &one.config.routers {
-                self.record_router(one.owner(), spec, State::NotServed(reason.clone()), false);
+            for spec in &routed.config.routers {
+                self.record_router(routed.owner(), spec, State::NotServed(reason.clone()), false);
             }
         }
-        if one.config.exposure == Exposure::Implied && self.settings.is_strict {
+        if routed.config.exposure == Exposure::Implied && self.settings.is_strict {
             let text = "is missing, and the gateway is strict. 'skep gateway on --strict=false' serves all services whose labels name a router";
             let problem = Problem::new(Severity::Error, "traefik.enable", text);
             self.problems.push(Problem {
-                service: one.service.name.clone(),
+                service: routed.service.name.clone(),
                 ..problem.with_suggestions(["traefik.enable=true".to_string()])
             });
         }
@@ -124,11 +128,11 @@ impl Catalog {
         state: State,
         has_conflict: bool,
     ) {
-        let read = self.parsed.get(owner.service);
+        let cached = self.parsed.get(owner.service);
         self.router_statuses.push(RouterStatus {
             service: owner.service.to_string(),
             stack: owner.stack.to_string(),
-            is_implied: read.is_some_and(|read| read.labels.exposure == Exposure::Implied),
+            is_implied: cached.is_some_and(|cached| cached.labels.exposure == Exposure::Implied),
             has_conflict,
             spec: Arc::clone(spec),
             ports: self.ports(spec),
@@ -144,31 +148,32 @@ impl Catalog {
         served: &[RoutedService<'_>],
         excluded: &[RoutedService<'_>],
         targets: &Targets<'_>,
-        former: Option<&Catalog>,
+        previous: Option<&Catalog>,
     ) -> Registry {
-        let own = labels::group_labels(&feed.settings);
-        self.problems.extend(own.problems);
-        let own = own.middlewares.iter().map(|spec| Definition {
+        let gateway_labels = labels::group_labels(&feed.settings);
+        self.problems.extend(gateway_labels.problems);
+        let gateway_labels = gateway_labels.middlewares.iter().map(|spec| Definition {
             owner: Owner::default(),
             hosts: &feed.hosts,
             spec,
         });
-        let mut definitions: Vec<Definition<'_>> = own.collect();
+        let mut definitions: Vec<Definition<'_>> = gateway_labels.collect();
         definitions.extend(served.iter().flat_map(RoutedService::middlewares));
-        for one in excluded {
-            let all_count =
-                !self.settings.is_strict && !one.config.is_disabled && self.unmet_constraint(one).is_none();
+        for routed in excluded {
+            let all_count = !self.settings.is_strict
+                && !routed.config.is_disabled
+                && self.unmet_constraint(routed).is_none();
             let counts = |definition: &Definition<'_>| {
                 all_count || definition.spec.label.to_lowercase().starts_with("skep.")
             };
-            definitions.extend(one.middlewares().filter(counts));
+            definitions.extend(routed.middlewares().filter(counts));
         }
         // Some middlewares depend on the settings, so none is reused after the settings have changed.
-        let former = former
-            .filter(|former| former.settings == self.settings)
-            .map(|former| &former.registry);
+        let previous = previous
+            .filter(|previous| previous.settings == self.settings)
+            .map(|previous| &previous.registry);
         let target = |name: &str, owner: Owner<'_>| targets.key(name, owner);
-        let (registry, problems) = Registry::new(&definitions, &self.settings, &target, former);
+        let (registry, problems) = Registry::new(&definitions, &self.settings, &target, previous);
         self.problems.extend(problems);
         registry
     }
@@ -186,6 +191,6 @@ impl Catalog {
 
     /// Returns the parsed labels of each service.
     pub fn parsed_labels(&self) -> impl Iterator<Item = &ParsedLabels> {
-        self.parsed.values().map(|read| &*read.labels)
+        self.parsed.values().map(|cached| &*cached.labels)
     }
 }

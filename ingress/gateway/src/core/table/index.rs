@@ -119,8 +119,8 @@ impl Index {
         let hosts = if is_tls { &self.https } else { &self.http };
         let parent = subject.host.split_once('.').map_or("", |(_, parent)| parent);
         let exact = hosts.exact.get(subject.host).map_or(&[][..], Vec::as_slice);
-        let under = hosts.wildcard.get(parent).map_or(&[][..], Vec::as_slice);
-        let mut lists = [exact, under, &hosts.any_host];
+        let wildcard = hosts.wildcard.get(parent).map_or(&[][..], Vec::as_slice);
+        let mut lists = [exact, wildcard, &hosts.any_host];
         loop {
             // Merge the sorted lists: take the lowest remaining position.
             let next = lists

@@ -101,8 +101,8 @@ impl<'a> Linker<'a> {
         self.resolver.resolve(&spec.middlewares, owners)
     }
 
-    fn target(&self, link: &ServiceRef, owners: &[Owner<'_>]) -> Result<MergedTarget, String> {
-        match link {
+    fn target(&self, service_ref: &ServiceRef, owners: &[Owner<'_>]) -> Result<MergedTarget, String> {
+        match service_ref {
             ServiceRef::Ambiguous => Err(
                 "its service has several ports: write which one is meant into the label `service`"
                     .to_string(),

@@ -65,10 +65,13 @@ impl<'a> Targets<'a> {
     /// `former` looks up a target of the previous table by key. Unchanged targets are reused.
     pub fn new(served: &[RoutedService<'a>], former: impl Fn(&str) -> Option<Arc<Target>>) -> Targets<'a> {
         let mut names: BTreeMap<String, BTreeMap<&str, Definitions<'a>>> = BTreeMap::new();
-        for one in served {
-            for spec in &one.config.targets {
+        for routed in served {
+            for spec in &routed.config.targets {
                 let stacks = names.entry(lookup_key(&spec.name)).or_default();
-                stacks.entry(one.owner().stack).or_default().push((*one, spec));
+                stacks
+                    .entry(routed.owner().stack)
+                    .or_default()
+                    .push((*routed, spec));
             }
         }
         let names = names.into_iter().map(|(name, stacks)| {
@@ -155,11 +158,11 @@ impl<'a> Targets<'a> {
 fn summarize_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     const MAX_NAMES: usize = 3;
     let others = names.len().saturating_sub(MAX_NAMES);
-    let shown = names.take(MAX_NAMES).map(|name| format!("`{name}`"));
-    let words: Vec<String> = shown
+    let listed = names.take(MAX_NAMES).map(|name| format!("`{name}`"));
+    let names_text: Vec<String> = listed
         .chain((others > 0).then(|| format!("{others} more")))
         .collect();
-    words.join(" and ")
+    names_text.join(" and ")
 }
 
 /// Merges the definitions of one name. `group` is not empty.
@@ -182,14 +185,14 @@ fn merge(group: &[(RoutedService<'_>, &TargetSpec)]) -> MergedTarget {
             spec.name
         )
     });
-    let mut backends: Vec<Backend> = group.iter().flat_map(|(one, _)| backends(*one)).collect();
+    let mut backends: Vec<Backend> = group.iter().flat_map(|(routed, _)| backends(*routed)).collect();
     let unreachable = group
         .iter()
-        .map(|(one, _)| &one.service.obstacle)
-        .find(|obstacle| !obstacle.is_empty());
+        .map(|(routed, _)| &routed.service.obstacle)
+        .find(|error| !error.is_empty());
     let unreachable = unreachable.filter(|_| backends.is_empty()).cloned();
-    let obstacle = conflict.or_else(|| spec.port.clone().err()).or(unreachable);
-    if obstacle.is_some() {
+    let error = conflict.or_else(|| spec.port.clone().err()).or(unreachable);
+    if error.is_some() {
         backends.clear();
     }
     let target = Target {
@@ -203,18 +206,18 @@ fn merge(group: &[(RoutedService<'_>, &TargetSpec)]) -> MergedTarget {
     };
     MergedTarget {
         target: Arc::new(target),
-        error: obstacle,
+        error,
     }
 }
 
-fn backends(one: RoutedService<'_>) -> Vec<Backend> {
-    let service = one.service;
+fn backends(routed: RoutedService<'_>) -> Vec<Backend> {
+    let service = routed.service;
     if !service.obstacle.is_empty() {
         return Vec::new();
     }
     match service
         .vip
-        .filter(|_| one.config.by_vip && !service.tasks.is_empty())
+        .filter(|_| routed.config.by_vip && !service.tasks.is_empty())
     {
         Some(address) => vec![Backend {
             task_id: service.id.clone(),
@@ -239,14 +242,14 @@ pub struct RouterDefinition<'a> {
 pub fn routers<'a>(served: &[RoutedService<'a>]) -> Vec<RouterDefinition<'a>> {
     // Routers are grouped by name, then by rule.
     let mut names: BTreeMap<String, BTreeMap<&str, Vec<RouterDefinition<'a>>>> = BTreeMap::new();
-    for one in served {
-        for spec in &one.config.routers {
+    for routed in served {
+        for spec in &routed.config.routers {
             let rules = names.entry(lookup_key(&spec.name)).or_default();
             let group = rules.entry(&spec.text).or_default();
             match group.iter_mut().find(|other| other.spec.is_equivalent(spec)) {
-                Some(other) => other.owners.push(one.owner()),
+                Some(other) => other.owners.push(routed.owner()),
                 None => group.push(RouterDefinition {
-                    owners: vec![one.owner()],
+                    owners: vec![routed.owner()],
                     spec,
                     conflict: None,
                 }),

@@ -79,7 +79,7 @@ impl Connection {
         if self.head_len == 0 {
             self.deadline = self
                 .deadline
-                .min(Instant::now() + self.link.permit.timeouts().head);
+                .min(Instant::now() + self.state.permit.timeouts().head);
         }
         if let Some(end) =
             memchr::memmem::find(&read[padding..], b"\r\n\r\n").map(|blank| padding + blank + 4)
@@ -100,7 +100,10 @@ impl Connection {
     fn poll_stream(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
         loop {
-            ready!(self.burst.poll_permit(context, &self.link.permit.limits().bursts));
+            ready!(
+                self.burst
+                    .poll_permit(context, &self.state.permit.limits().bursts)
+            );
             if self.drain_read_ahead(buffer) {
                 break;
             }
@@ -147,7 +150,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let phase = self.link.phase();
+        let phase = self.state.phase();
         // Flush here, because pingora reads while it waits for the task. pingora itself flushes a response of
         // known length only at its end.
         if matches!(phase, Phase::Body | Phase::Response)

@@ -104,9 +104,9 @@ impl ConnectionState {
 
 /// Stores the shared state in the digest that pingora gives to each request of a connection. The digest is
 /// meant for upstream proxies, which the gateway does not use.
-pub fn digest(link: Arc<ConnectionState>) -> ProxyDigest {
+pub fn digest(state: Arc<ConnectionState>) -> ProxyDigest {
     let (response, ()) = http::Response::new(()).into_parts();
-    ProxyDigest::new(Box::new(response.into()), Some(Box::new(link)))
+    ProxyDigest::new(Box::new(response.into()), Some(Box::new(state)))
 }
 
 impl fmt::Debug for ConnectionState {

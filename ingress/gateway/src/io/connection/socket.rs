@@ -34,7 +34,7 @@ impl Socket {
 ///
 /// If the socket were closed at once, the kernel would reply to further data with a reset. The client would
 /// lose the unread response, and see "connection reset" instead of "413 Content Too Large".
-pub fn linger(socket: Socket, link: Arc<ConnectionState>) {
+pub fn linger(socket: Socket, state: Arc<ConnectionState>) {
     let Ok(runtime) = Handle::try_current() else {
         return;
     };
@@ -49,6 +49,6 @@ pub fn linger(socket: Socket, link: Arc<ConnectionState>) {
         tokio::time::timeout(LINGER_TIMEOUT, tokio::io::copy(rest, &mut tokio::io::sink()))
             .await
             .ok();
-        drop(link);
+        drop(state);
     });
 }

@@ -35,11 +35,11 @@ impl Connection {
     fn poll_write_socket(
         &mut self,
         context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = match self.socket.as_mut() {
-            Some(Socket::Plain(stream)) => Pin::new(stream).poll_write_vectored(context, parts),
-            Some(Socket::Tls(stream)) => Pin::new(stream).poll_write_vectored(context, parts),
+            Some(Socket::Plain(stream)) => Pin::new(stream).poll_write_vectored(context, slices),
+            Some(Socket::Tls(stream)) => Pin::new(stream).poll_write_vectored(context, slices),
             None => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         };
         match written {
@@ -56,8 +56,8 @@ impl Connection {
     /// Returns a timeout error if the client reads too slowly. Call this when a write to the socket would
     /// block.
     fn poll_stall(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        self.blocked.get_or_insert_with(|| self.link.tracker.unsent());
-        let stall = self.link.permit.timeouts().stall;
+        self.blocked.get_or_insert_with(|| self.state.tracker.unsent());
+        let stall = self.state.permit.timeouts().stall;
         loop {
             let since = *self.stall.since.get_or_insert_with(Instant::now);
             ready!(self.poll_timer(context, since + stall.saturating_sub(self.stall.accumulated)));
@@ -77,19 +77,19 @@ impl AsyncWrite for Connection {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let size = parts.iter().map(|part| part.len()).sum::<usize>();
+        let size = slices.iter().map(|slice| slice.len()).sum::<usize>();
         // HTTP/2 coalesces its frames itself.
         let is_small = size <= MAX_BUFFERED_WRITE && !self.is_http2;
         if !is_small || self.write_buffer.len() + size > WRITE_BUFFER_SIZE {
             ready!(self.poll_write_buffer(context))?;
         }
         if !is_small {
-            return self.poll_write_socket(context, parts);
+            return self.poll_write_socket(context, slices);
         }
-        for part in parts {
-            self.write_buffer.extend_from_slice(part);
+        for slice in slices {
+            self.write_buffer.extend_from_slice(slice);
         }
         Poll::Ready(Ok(size))
     }

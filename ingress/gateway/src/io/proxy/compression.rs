@@ -45,7 +45,7 @@ impl HttpModuleBuilder for Builder {
 impl Compression {
     /// Compresses a chunk. Returns `None` if the response is not being compressed.
     fn compress(&mut self, chunk: &[u8], is_end: bool) -> Result<Option<Bytes>> {
-        let (Some((compressor, _)), Some(transit)) = (&mut self.compressor, &self.tracker) else {
+        let (Some((compressor, _)), Some(tracker)) = (&mut self.compressor, &self.tracker) else {
             return Ok(None);
         };
         let done = compressor.write_all(chunk).and_then(|()| match is_end {
@@ -53,7 +53,7 @@ impl Compression {
             false => compressor.flush(),
         });
         done.or_err(ErrorType::InternalError, "compressing a response")?;
-        let compressed = transit.track(std::mem::take(compressor.get_mut()).into());
+        let compressed = tracker.track(std::mem::take(compressor.get_mut()).into());
         if is_end {
             self.compressor = None;
         }
@@ -77,15 +77,15 @@ impl HttpModule for Compression {
         if !compression::should_compress(head.status, &head.headers) {
             return Ok(());
         }
-        let transit = self.tracker.as_ref().filter(|_| self.accepts_gzip && !is_end);
-        let edits = compression::edits(&head.headers, transit.is_some());
+        let tracker = self.tracker.as_ref().filter(|_| self.accepts_gzip && !is_end);
+        let edits = compression::edits(&head.headers, tracker.is_some());
         response::edit(head, &edits)?;
-        if let Some(transit) = transit {
+        if let Some(tracker) = tracker {
             if self.supports_chunked {
                 head.insert_header(TRANSFER_ENCODING, "chunked")?;
             }
             let compressor = GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL));
-            self.compressor = Some((compressor, transit.account.reserve(COMPRESSOR_MEMORY)));
+            self.compressor = Some((compressor, tracker.account.reserve(COMPRESSOR_MEMORY)));
         }
         Ok(())
     }

@@ -99,8 +99,8 @@ impl ProxyContext {
 
     /// Tracks a body chunk until it has been sent.
     pub fn track(&self, body: &mut Option<Bytes>) {
-        if let Some(transit) = &self.tracker {
-            *body = body.take().map(|part| transit.track(part));
+        if let Some(tracker) = &self.tracker {
+            *body = body.take().map(|chunk| tracker.track(chunk));
         }
     }
 
@@ -109,8 +109,8 @@ impl ProxyContext {
         if let Some(upload) = &self.upload {
             upload.end();
         }
-        if let Some(link) = self.connection.as_ref().filter(|_| self.permit.is_none()) {
-            link.set_phase(phase);
+        if let Some(connection) = self.connection.as_ref().filter(|_| self.permit.is_none()) {
+            connection.set_phase(phase);
         }
     }
 
@@ -160,8 +160,8 @@ impl ProxyContext {
             duration: duration.as_secs_f64() * 1000.0,
             router: self.router.as_ref().map(|router| router.name.as_str()),
             service: self.router.as_ref().map(|router| router.target.service.as_str()),
-            task: self.upstream.as_ref().map(|(visit, _)| visit.task.id.as_str()),
-            tls: self.connection.as_ref().and_then(|link| link.tls),
+            task: self.upstream.as_ref().map(|(active, _)| active.task.id.as_str()),
+            tls: self.connection.as_ref().and_then(|connection| connection.tls),
             user_agent: text(USER_AGENT),
             dropped: 0,
         }
@@ -175,7 +175,7 @@ impl Drop for ProxyContext {
             let is_evicted = self
                 .tracker
                 .as_ref()
-                .is_some_and(|transit| transit.account.is_evicted());
+                .is_some_and(|tracker| tracker.account.is_evicted());
             let status = if is_evicted { 503 } else { 408 };
             router
                 .meter

@@ -35,12 +35,12 @@ pub fn plain(status: StatusCode) -> Reply {
 /// # Errors
 ///
 /// The client has disconnected.
-pub async fn write(session: &mut Session, reply: Reply, call: &ProxyContext) -> Result<()> {
+pub async fn write(session: &mut Session, reply: Reply, ctx: &ProxyContext) -> Result<()> {
     // Reserve memory for the body, because an error page from another service may be large.
-    let _reservation = call
+    let _reservation = ctx
         .tracker
         .as_ref()
-        .map(|transit| transit.account.reserve(reply.body.len() as u64));
+        .map(|tracker| tracker.account.reserve(reply.body.len() as u64));
     let mut head = ResponseHeader::build(reply.status, Some(reply.headers.len() + 4))?;
     for (name, value) in &reply.headers {
         head.append_header(name, value)?;
@@ -50,7 +50,7 @@ pub async fn write(session: &mut Session, reply: Reply, call: &ProxyContext) -> 
     let has_body = session.req_header().method != Method::HEAD;
     session.write_response_header(Box::new(head), false).await?;
     let mut body = has_body.then_some(reply.body);
-    call.track(&mut body);
+    ctx.track(&mut body);
     session.write_response_body(body, true).await
 }
 
@@ -75,10 +75,10 @@ impl Gateway {
     pub(super) async fn error_reply(
         &self,
         request: &RequestHeader,
-        call: &ProxyContext,
+        ctx: &ProxyContext,
         status: StatusCode,
     ) -> Reply {
-        let changes = call
+        let changes = ctx
             .run
             .as_ref()
             .map(|run| run.response(status, &HeaderMap::new()));

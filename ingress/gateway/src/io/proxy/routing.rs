@@ -31,19 +31,19 @@ impl Gateway {
     pub(super) async fn route_request(
         &self,
         session: &mut Session,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
     ) -> Result<(), Reply> {
-        self.normalize_request(session, call)?;
-        let router = self.find_router(session.req_header(), call)?;
-        self.run_middlewares(session.req_header(), call, router).await
+        self.normalize_request(session, ctx)?;
+        let router = self.find_router(session.req_header(), ctx)?;
+        self.run_middlewares(session.req_header(), ctx, router).await
     }
 
     /// Validates the request head, and normalizes it for middlewares and tasks.
-    fn normalize_request(&self, session: &mut Session, call: &mut ProxyContext) -> Result<(), Reply> {
+    fn normalize_request(&self, session: &mut Session, ctx: &mut ProxyContext) -> Result<(), Reply> {
         let downstream = session.as_downstream_mut();
-        let link = ConnectionState::from_digest(downstream.digest()).cloned();
-        let link = link.ok_or_else(|| plain(StatusCode::INTERNAL_SERVER_ERROR))?;
-        call.connection = Some(link.clone());
+        let connection = ConnectionState::from_digest(downstream.digest()).cloned();
+        let connection = connection.ok_or_else(|| plain(StatusCode::INTERNAL_SERVER_ERROR))?;
+        ctx.connection = Some(connection.clone());
         let size = if downstream.is_body_done() {
             Some(0)
         } else {
@@ -51,18 +51,18 @@ impl Gateway {
         };
         // Take the extensions out, because pingora would clone them with the head.
         let mut extensions = std::mem::take(downstream.req_header_mut().extensions_mut());
-        let transit = extensions.remove::<Arc<BodyTracker>>();
-        call.tracker
-            .insert(transit.unwrap_or_else(|| link.tracker.clone()))
+        let tracker = extensions.remove::<Arc<BodyTracker>>();
+        ctx.tracker
+            .insert(tracker.unwrap_or_else(|| connection.tracker.clone()))
             .begin_request(size);
         if downstream.is_http2() {
-            let permit = link.permit.admit_request();
-            call.permit = Some(permit.ok_or_else(|| plain(StatusCode::TOO_MANY_REQUESTS))?);
-            downstream.set_write_timeout(Some(link.permit.timeouts().stall));
-            call.upload = extensions.remove();
+            let permit = connection.permit.admit_request();
+            ctx.permit = Some(permit.ok_or_else(|| plain(StatusCode::TOO_MANY_REQUESTS))?);
+            downstream.set_write_timeout(Some(connection.permit.timeouts().stall));
+            ctx.upload = extensions.remove();
         } else {
-            downstream.set_read_timeout(Some(link.permit.timeouts().stall));
-            link.set_phase(if downstream.is_body_done() {
+            downstream.set_read_timeout(Some(connection.permit.timeouts().stall));
+            connection.set_phase(if downstream.is_body_done() {
                 Phase::Response
             } else {
                 Phase::Body
@@ -77,7 +77,7 @@ impl Gateway {
             return Err(plain(StatusCode::BAD_REQUEST));
         }
         let trusted = &self.state.load().trusted;
-        let is_trusted = trusted.contains(link.peer);
+        let is_trusted = trusted.contains(connection.peer);
         let head = downstream.req_header_mut();
         forwarding::edit_headers(head, |headers| {
             forwarding::remove_hop_by_hop(headers);
@@ -87,16 +87,16 @@ impl Gateway {
         if head.headers.len() > MAX_HEADERS {
             return Err(plain(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
         }
-        let client = forwarding::client_address(&head.headers, link.peer, |hop| trusted.contains(hop));
-        call.client = Some(client);
-        call.is_tls = link.tls.is_some() || is_trusted && forwarding::claims_https(&head.headers);
+        let client = forwarding::client_address(&head.headers, connection.peer, |hop| trusted.contains(hop));
+        ctx.client = Some(client);
+        ctx.is_tls = connection.tls.is_some() || is_trusted && forwarding::claims_https(&head.headers);
         Ok(())
     }
 
-    fn find_router(&self, head: &RequestHeader, call: &mut ProxyContext) -> Result<Arc<Router>, Reply> {
+    fn find_router(&self, head: &RequestHeader, ctx: &mut ProxyContext) -> Result<Arc<Router>, Reply> {
         let state = self.state.load();
         let host = framing::host(&head.headers);
-        let request = request(head, &host, call);
+        let request = request(head, &host, ctx);
         if !request.is_tls
             && let Some(token) = request.path_and_query.path().strip_prefix(ACME_CHALLENGE_PREFIX)
             && let Some(authorization) = state.challenges.get(token)
@@ -110,7 +110,7 @@ impl Gateway {
         match state.table.find(&request) {
             RouteDecision::Router(router) => {
                 // The access log names the router even if it is closed.
-                call.router = Some(router.clone());
+                ctx.router = Some(router.clone());
                 match router.closed {
                     Some(_) => Err(plain(StatusCode::SERVICE_UNAVAILABLE)),
                     None => Ok(router.clone()),
@@ -140,15 +140,15 @@ impl Gateway {
     async fn run_middlewares(
         &self,
         head: &RequestHeader,
-        call: &mut ProxyContext,
+        ctx: &mut ProxyContext,
         router: Arc<Router>,
     ) -> Result<(), Reply> {
         let host = framing::host(&head.headers);
         let mut run = router.chain.start();
-        call.changes = loop {
-            let request = request(head, &host, call);
+        ctx.changes = loop {
+            let request = request(head, &host, ctx);
             let step = match router.chain.is_slow(&request) {
-                true => Box::pin(self.check_password(&router, &mut run, head, call)).await,
+                true => Box::pin(self.check_password(&router, &mut run, head, ctx)).await,
                 false => run.next(&request, self.started_at.elapsed()),
             };
             match step {
@@ -158,13 +158,13 @@ impl Gateway {
             }
         };
         let size = framing::content_length(&head.headers);
-        let is_large = call
+        let is_large = ctx
             .changes
             .max_body
             .zip(size)
             .is_some_and(|(max, size)| size > max);
         let has_task = !router.target.backends.is_empty();
-        call.run = Some(run);
+        ctx.run = Some(run);
         match (has_task, is_large) {
             (false, _) => Err(plain(StatusCode::SERVICE_UNAVAILABLE)),
             (true, true) => Err(plain(StatusCode::PAYLOAD_TOO_LARGE)),
@@ -179,13 +179,13 @@ impl Gateway {
         router: &Router,
         run: &mut ChainRun,
         head: &RequestHeader,
-        call: &ProxyContext,
+        ctx: &ProxyContext,
     ) -> Step {
         let passwords = &self.passwords;
         let host = framing::host(&head.headers);
-        let incoming = request(head, &host, call);
+        let incoming = request(head, &host, ctx);
         let Some(first) = passwords
-            .acquire_client_permit(call.client.unwrap_or(incoming.client))
+            .acquire_client_permit(ctx.client.unwrap_or(incoming.client))
             .await
         else {
             let reply = plain(StatusCode::TOO_MANY_REQUESTS);
@@ -201,7 +201,7 @@ impl Gateway {
         let mut moved = std::mem::take(run);
         let now = self.started_at.elapsed();
         let mut copy = ProxyContext::default();
-        (copy.connection, copy.is_tls) = (call.connection.clone(), call.is_tls);
+        (copy.connection, copy.is_tls) = (ctx.connection.clone(), ctx.is_tls);
         // The thread owns `check`, because it keeps running even if the request is dropped.
         let done = tokio::task::spawn_blocking(move || {
             let host = framing::host(&head.headers);
@@ -220,15 +220,15 @@ impl Gateway {
     }
 }
 
-fn request<'a>(head: &'a RequestHeader, host: &'a str, call: &ProxyContext) -> Request<'a> {
+fn request<'a>(head: &'a RequestHeader, host: &'a str, ctx: &ProxyContext) -> Request<'a> {
     static ROOT: PathAndQuery = PathAndQuery::from_static("/");
-    let peer = call.connection.as_ref().map(|link| link.peer);
+    let peer = ctx.connection.as_ref().map(|connection| connection.peer);
     Request {
         method: &head.method,
         host,
         path_and_query: head.uri.path_and_query().unwrap_or(&ROOT),
         headers: &head.headers,
         client: peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
-        is_tls: call.is_tls,
+        is_tls: ctx.is_tls,
     }
 }

@@ -34,7 +34,7 @@ impl World {
             let texts = all.iter().map(|(key, _)| format!("{sign}{key}"));
             texts.collect::<Vec<_>>()
         };
-        let all = [words("+", &due.begun), words("-", &due.ended)].concat();
+        let all = [words("+", &due.firing), words("-", &due.resolved)].concat();
         self.told.push((now, all.join(" ")));
         self.memory.record_sent(due, now);
     }

@@ -24,13 +24,13 @@ impl Address {
         self.poll_transfer(context.now);
         if self.owner.until().is_none() {
             self.campaign(context);
-            self.deliver_own(context);
+            self.deliver_to_self(context);
         }
         // This node's own grant may just have completed the majority. If so, announce the result at once.
         if self.owner.until().is_some() {
             self.hold(context);
         }
-        self.deliver_own(context);
+        self.deliver_to_self(context);
     }
 
     /// When [`Address::poll`] has something to do next.
@@ -64,8 +64,8 @@ impl Address {
     fn lapses_at(&self) -> Option<Duration> {
         self.holder_state.holder?;
         let lease = &self.lease;
-        let hears_claims = lease.owners.contains(&self.me) || lease.observers.contains(&self.me);
-        let age = if hears_claims { LEASE } else { HOLDER_TTL };
+        let receives_claims = lease.owners.contains(&self.me) || lease.observers.contains(&self.me);
+        let age = if receives_claims { LEASE } else { HOLDER_TTL };
         Some(self.holder_state.last_seen + age)
     }
 
@@ -120,9 +120,9 @@ impl Address {
         };
         // The target may not know yet that it is an owner.
         self.send_config(to);
-        self.out.push((to, transfer.clone()));
+        self.outbox.push((to, transfer.clone()));
         let observers = self.lease.observers.iter().filter(|observer| **observer != to);
-        self.out
+        self.outbox
             .extend(observers.map(|observer| (*observer, transfer.clone())));
     }
 
@@ -159,8 +159,8 @@ impl Address {
             }
             Decision::Keep | Decision::Transfer(_) => {
                 // Align the renewals, so that the claims for several addresses share one datagram.
-                let past = now.as_nanos() % RENEW_INTERVAL.as_nanos();
-                let left = RENEW_INTERVAL - Duration::from_nanos(u64::try_from(past).unwrap_or(0));
+                let elapsed = now.as_nanos() % RENEW_INTERVAL.as_nanos();
+                let left = RENEW_INTERVAL - Duration::from_nanos(u64::try_from(elapsed).unwrap_or(0));
                 self.owner.next = now + left.max(RETRY_INTERVAL);
                 self.claim(context, LEASE / 2);
             }
@@ -199,7 +199,7 @@ impl Address {
                 renews: self.owner.has_grant_of(to, now),
                 tenure,
             };
-            self.out.push((to, Part::Claim(claim)));
+            self.outbox.push((to, Part::Claim(claim)));
         }
     }
 }

@@ -52,7 +52,7 @@ impl Sink for Recorder {
         self.record(ProbeEvent::Mark { node, alive });
     }
 
-    fn lease(&mut self, _: u32, held: &Held, own_until_ns: Option<u64>) {
+    fn lease(&mut self, _: u32, held: &LeaseStatus, own_until_ns: Option<u64>) {
         match own_until_ns {
             Some(until) => {
                 if !self.holds {
@@ -79,7 +79,7 @@ impl Sink for Recorder {
 struct Swarm {
     key: [u8; 32],
     probes: BTreeMap<u32, Probe>,
-    watched: watch::Sender<Arc<Watched>>,
+    watched: watch::Sender<Arc<ProbeSpec>>,
     seen: mpsc::UnboundedReceiver<(Instant, u32, ProbeEvent)>,
     tell: mpsc::UnboundedSender<(Instant, u32, ProbeEvent)>,
 }
@@ -109,7 +109,7 @@ impl Swarm {
             index: *index,
             address: probe.local_addr(),
         };
-        swarm.watched.send_replace(Arc::new(Watched {
+        swarm.watched.send_replace(Arc::new(ProbeSpec {
             keys: Keys::new([swarm.key]),
             peers: swarm.probes.iter().map(peer).collect(),
             leases: vec![lease],
@@ -135,7 +135,13 @@ impl Swarm {
 
     /// Returns the holder, if all nodes agree on one.
     fn agreed_holder(&self) -> Option<u32> {
-        let held = |probe: &Probe| probe.held.borrow().get(&ADDRESS).and_then(|held| held.holder);
+        let held = |probe: &Probe| {
+            probe
+                .lease_statuses
+                .borrow()
+                .get(&ADDRESS)
+                .and_then(|held| held.holder)
+        };
         let mut holders = self.probes.values().map(held);
         let first = holders.next()?;
         first.filter(|_| holders.all(|holder| holder == first))
@@ -253,7 +259,10 @@ async fn a_planned_stop_hands_over_while_the_probe_runs() {
     let mut swarm = Swarm::start(11).await;
     let old = swarm.holder().await;
     swarm.probes[&old].hand_over_all(TIMEOUT).await;
-    assert_ne!(swarm.probes[&old].held.borrow()[&ADDRESS].holder, Some(old));
+    assert_ne!(
+        swarm.probes[&old].lease_statuses.borrow()[&ADDRESS].holder,
+        Some(old)
+    );
     let new = swarm.successor(old).await;
     let events = swarm.events();
     let events_of = |node| {

@@ -58,10 +58,10 @@ impl Cors {
     }
 
     /// Returns the response to a preflight request, or `None` for any other request.
-    pub fn preflight(&self, pass: &RequestContext<'_>) -> Option<Reply> {
-        let method = pass.header(&header::ACCESS_CONTROL_REQUEST_METHOD)?;
-        let origin = pass.header(&ORIGIN)?;
-        if pass.request.method != Method::OPTIONS {
+    pub fn preflight(&self, context: &RequestContext<'_>) -> Option<Reply> {
+        let method = context.header(&header::ACCESS_CONTROL_REQUEST_METHOD)?;
+        let origin = context.header(&ORIGIN)?;
+        if context.request.method != Method::OPTIONS {
             return None;
         }
         let mut reply = Reply::with_text(StatusCode::OK, "");
@@ -72,7 +72,7 @@ impl Cors {
             header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
             self.has_credentials.then(|| HeaderValue::from_static("true")),
         );
-        let requested = pass.header(&header::ACCESS_CONTROL_REQUEST_HEADERS);
+        let requested = context.header(&header::ACCESS_CONTROL_REQUEST_HEADERS);
         add(
             header::ACCESS_CONTROL_ALLOW_HEADERS,
             self.allowed(&self.headers, requested),
@@ -87,14 +87,14 @@ impl Cors {
         Some(reply)
     }
 
-    pub fn response(&self, passed: &mut ResponseContext<'_>) {
-        let origin = passed
+    pub fn response(&self, context: &mut ResponseContext<'_>) {
+        let origin = context
             .state
             .origin
             .as_ref()
             .and_then(|origin| self.allowed_origin(origin));
         let credentials = self.has_credentials.then(|| HeaderValue::from_static("true"));
-        let vary = if self.adds_vary { vary(passed) } else { None };
+        let vary = if self.adds_vary { vary(context) } else { None };
         let values = [
             (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin),
             (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, credentials),
@@ -104,13 +104,13 @@ impl Cors {
         let edits = values
             .into_iter()
             .filter_map(|(name, value)| Some(HeaderEdit::Set(name, value?)));
-        passed.changes.headers.extend(edits);
+        context.changes.headers.extend(edits);
     }
 
     /// Returns the allowed methods or headers. Browsers refuse `*` together with credentials, so the
     /// `requested` value is echoed instead.
     fn allowed(&self, list: &[String], requested: Option<&HeaderValue>) -> Option<HeaderValue> {
-        if self.has_credentials && list.iter().any(|one| one == "*") {
+        if self.has_credentials && list.iter().any(|entry| entry == "*") {
             return requested.cloned();
         }
         HeaderValue::from_str(&list.join(","))
@@ -149,8 +149,8 @@ impl Cors {
 
 /// Returns the value of `Vary` with `Origin` added, because caches must keep the responses to different sites
 /// apart.
-fn vary(passed: &ResponseContext<'_>) -> Option<HeaderValue> {
-    let before = edited(passed.headers, &passed.changes.headers, &VARY)
+fn vary(context: &ResponseContext<'_>) -> Option<HeaderValue> {
+    let before = edited(context.headers, &context.changes.headers, &VARY)
         .first()
         .and_then(|value| value.to_str().ok());
     match before.unwrap_or_default() {
