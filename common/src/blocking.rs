@@ -3,7 +3,8 @@
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{block_in_place, spawn_blocking};
 
-/// Runs `work` on another thread. The work continues even if the future is dropped. A panic in `work` is propagated to the caller.
+/// Runs `work` on another thread. The work continues even if the future is dropped. A panic in `work` is
+/// propagated to the caller.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = spawn_blocking(work).await;
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))

@@ -22,7 +22,8 @@ pub enum Content {
     Damaged(String),
 }
 
-/// Reads a file that [`write()`] created. Any error other than a missing file counts as damage, because callers handle all such errors alike.
+/// Reads a file that [`write()`] created. Any error other than a missing file counts as damage, because
+/// callers handle all such errors alike.
 pub fn read(path: &Path) -> Content {
     let mut bytes = match in_place(|| disk::read(path)) {
         Ok(bytes) => bytes,

@@ -1,6 +1,7 @@
 //! Helpers that several crates share. This crate knows nothing about swarms.
 //!
-//! - Files: [`disk`] and [`checksummed_file`] write files that survive a power failure. [`FileError`] names the file in an error.
+//! - Files: [`disk`] and [`checksummed_file`] write files that survive a power failure. [`FileError`] names
+//!   the file in an error.
 //! - Listeners: [`accept()`] accepts connections, and [`limiter`] shares a listener fairly among its clients.
 //! - Async code: [`backoff`], [`blocking`] and [`publish`].
 //! - [`chain`] formats an error with its causes, and [`http`] sends requests over an open connection.

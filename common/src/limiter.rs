@@ -1,4 +1,5 @@
-//! Shares a limited number of permits among clients, so that no client can lock the others out. A permit represents an open connection or a pending query. All listeners of the agent use this module.
+//! Shares a limited number of permits among clients, so that no client can lock the others out. A permit
+//! represents an open connection or a pending query. All listeners of the agent use this module.
 //!
 //! In reading order:
 //! - [`core::source`] groups addresses into clients and networks.

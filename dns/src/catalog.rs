@@ -1,4 +1,6 @@
-//! Responds to clients outside the swarm with hickory-server. Hickory's `Catalog` finds the zone, calls the zone's handler (`catalog/zone.rs`), and builds the response. Only queries that `io/external.rs` has admitted get here.
+//! Responds to clients outside the swarm with hickory-server. Hickory's `Catalog` finds the zone, calls the
+//! zone's handler (`catalog/zone.rs`), and builds the response. Only queries that `io/external.rs` has
+//! admitted get here.
 
 #[cfg(test)]
 mod tests;
@@ -42,7 +44,8 @@ pub async fn respond(
     bytes: &[u8],
     transport: Transport,
 ) -> Option<Vec<u8>> {
-    // Pass only valid queries to the catalog. Otherwise the catalog would respond to responses, and log a warning for each unsupported request.
+    // Pass only valid queries to the catalog. Otherwise the catalog would respond to responses, and log a
+    // warning for each unsupported request.
     let checked = match message::parse_query(bytes, transport, false) {
         Ok(checked) => checked,
         Err(response) => return response,
@@ -66,7 +69,8 @@ pub async fn respond(
     Some(response.unwrap_or_else(|| checked.empty_reply(ResponseCode::ServFail)))
 }
 
-/// Whether the question uses name compression. Such a name points into the header. Hickory would copy that pointer into the response, whose header differs.
+/// Whether the question uses name compression. Such a name points into the header. Hickory would copy that
+/// pointer into the response, whose header differs.
 fn has_compressed_question(request: &Request) -> bool {
     let mut queries = request.queries.queries().iter();
     !queries.all(|query| {
@@ -77,7 +81,8 @@ fn has_compressed_question(request: &Request) -> bool {
     })
 }
 
-/// Collects the catalog's response, up to a size limit. Hickory's own handler would send datagrams as large as the client requests, which amplifies floods.
+/// Collects the catalog's response, up to a size limit. Hickory's own handler would send datagrams as large
+/// as the client requests, which amplifies floods.
 #[derive(Clone)]
 struct ResponseBuffer {
     max_size: u16,

@@ -1,4 +1,5 @@
-//! Starts and stops the DNS server for clients outside the swarm. Opens and closes sockets as addresses are added and removed, and retries ports that are in use.
+//! Starts and stops the DNS server for clients outside the swarm. Opens and closes sockets as addresses are
+//! added and removed, and retries ports that are in use.
 //!
 //! This server has its own thread. Containers are answered by a separate server on the agent's threads, so
 //! outside clients cannot slow down the containers' queries.

@@ -2,7 +2,8 @@
 //! `core/lookup.rs` looks names up, `agent/network/src/core/dns_records.rs` decides which names exist, and
 //! `io/upstream.rs` has the timeouts for forwarding.
 //!
-//! The crate knows nothing of services or Raft: the agent passes in complete tables. The modules, in reading order:
+//! The crate knows nothing of services or Raft: the agent passes in complete tables. The modules, in reading
+//! order:
 //! - [`table`]: the data that answers are built from;
 //! - [`core`]: pure functions for lookups, messages and caches;
 //! - `service`: turns the bytes of a query into the bytes of a reply, for UDP and TCP;

@@ -1,4 +1,6 @@
-//! Handles one query, either from the table or a cache, or by forwarding it to another name server. The client gets SERVFAIL if forwarding fails, or if too many queries are pending. The limits are in `io/upstream.rs`.
+//! Handles one query, either from the table or a cache, or by forwarding it to another name server. The
+//! client gets SERVFAIL if forwarding fails, or if too many queries are pending. The limits are in
+//! `io/upstream.rs`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -77,7 +79,8 @@ impl Service {
         self.table.borrow().clone()
     }
 
-    /// Answers a query at once if possible. A query that must be forwarded but gets no slot is answered with SERVFAIL. The client's resolver then retries, so no queue builds up here.
+    /// Answers a query at once if possible. A query that must be forwarded but gets no slot is answered with
+    /// SERVFAIL. The client's resolver then retries, so no queue builds up here.
     pub fn begin(&self, client: IpAddr, bytes: &[u8], transport: Transport) -> Resolution {
         let table = self.table();
         let seed = self.shuffle_seed.fetch_add(1, Ordering::Relaxed);

@@ -51,7 +51,9 @@ pub struct Zone {
     pub names: BTreeMap<String, Vec<IpAddr>>,
     /// Maps each address to its name, without the network suffix.
     pub reverse: BTreeMap<IpAddr, String>,
-    /// The addresses of starting tasks, which may not listen yet, for the names in `names`. Tasks of the same service always get these addresses, to find their peers. Other clients get them only if the name has no other address, so that a rolling update loses no request.
+    /// The addresses of starting tasks, which may not listen yet, for the names in `names`. Tasks of the same
+    /// service always get these addresses, to find their peers. Other clients get them only if the name has
+    /// no other address, so that a rolling update loses no request.
     pub starting: BTreeMap<String, Vec<StartingTask>>,
 }
 

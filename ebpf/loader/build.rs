@@ -44,7 +44,8 @@ fn create_unchanged(directory: &Path) -> io::Result<()> {
     File::open(directory)?.set_modified(SystemTime::UNIX_EPOCH)
 }
 
-/// Checks that the object is newer than its sources. A stale object would load, and then fail because its maps differ.
+/// Checks that the object is newer than its sources. A stale object would load, and then fail because its
+/// maps differ.
 fn check_fresh(object: &Path, sources: &[PathBuf]) -> Result<(), String> {
     let built = modified(object).ok_or("the eBPF programs are not built")?;
     match sources.iter().find_map(|directory| newer_than(directory, built)) {

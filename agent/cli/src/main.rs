@@ -18,7 +18,8 @@ use crate::commands::{
     status, swarm, upgrade, version, volume,
 };
 
-/// The allocator is mimalloc, because the C library's allocator took a tenth of the gateway's CPU time, and a quarter of a busy leader's.
+/// The allocator is mimalloc, because the C library's allocator took a tenth of the gateway's CPU time, and a
+/// quarter of a busy leader's.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

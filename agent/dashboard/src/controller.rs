@@ -1,4 +1,6 @@
-//! Serves the dashboard (the web UI) while this node is a manager and the dashboard is on. Also creates the links that `skep ui` prints, and limits their lifetime. `control/orchestrator/src/dashboard.rs` defines the settings.
+//! Serves the dashboard (the web UI) while this node is a manager and the dashboard is on. Also creates the
+//! links that `skep ui` prints, and limits their lifetime. `control/orchestrator/src/dashboard.rs` defines
+//! the settings.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -149,7 +151,8 @@ pub async fn host_name(state: &ClusterState, now: i64) -> Option<String> {
     }
 }
 
-/// Creates a link to this node's dashboard. The first tuple has this node's address, and the host name from [`host_name`]. `time` is the link's lifetime, such as `8h`. `now` is in Unix seconds.
+/// Creates a link to this node's dashboard. The first tuple has this node's address, and the host name from
+/// [`host_name`]. `time` is the link's lifetime, such as `8h`. `now` is in Unix seconds.
 ///
 /// # Errors
 /// Fails if the dashboard is off, or if the requested link is not allowed.

@@ -1,4 +1,6 @@
-//! The client for the node's Docker Engine. Defines the timeouts, the API versions and the errors for an unresponsive Engine. Also reads the Engine's platform, CPUs, memory, labels, plugins and generic resources for the node's report.
+//! The client for the node's Docker Engine. Defines the timeouts, the API versions and the errors for an
+//! unresponsive Engine. Also reads the Engine's platform, CPUs, memory, labels, plugins and generic resources
+//! for the node's report.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -213,7 +215,9 @@ impl Engine {
         })
     }
 
-    /// Makes the Engine discover the volume plugins that registered through a file. The Engine loads plugins on first use, and listing volumes uses every plugin. The call also discovers network drivers, including Skep's, so that a stale plugin file does not delay later list calls.
+    /// Makes the Engine discover the volume plugins that registered through a file. The Engine loads plugins
+    /// on first use, and listing volumes uses every plugin. The call also discovers network drivers,
+    /// including Skep's, so that a stale plugin file does not delay later list calls.
     pub async fn discover_volume_drivers(&self) -> Result<(), EngineError> {
         let docker = self.client("find drivers of", "the Docker Engine")?;
         let none = HashMap::from([("name", vec!["no volume has this name"])]);
@@ -223,7 +227,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the ids of all containers, including stopped ones. `label` (`key` or `key=value`) is an optional filter.
+    /// Returns the ids of all containers, including stopped ones. `label` (`key` or `key=value`) is an
+    /// optional filter.
     pub async fn container_ids(&self, label: Option<&str>) -> Result<Vec<String>, EngineError> {
         let list = self.list(true, label.map(|label| ("label", label))).await?;
         Ok(list.into_iter().filter_map(|c| c.id).collect())
@@ -243,7 +248,8 @@ impl Engine {
             .collect())
     }
 
-    /// Returns the name and id of each service in the Engine's built-in Swarm mode. Works only on a Swarm manager.
+    /// Returns the name and id of each service in the Engine's built-in Swarm mode. Works only on a Swarm
+    /// manager.
     pub async fn swarm_services(&self) -> Result<Vec<(String, String)>, EngineError> {
         let docker = self.client("list", "services")?;
         let call = docker.list_services(None::<ListServicesOptions>);
@@ -535,7 +541,9 @@ fn engine_error(operation: &'static str, object: &str, source: BollardError) -> 
     }
 }
 
-/// Lists the plugins as `Type/Name` in Swarm's order (moby daemon/cluster/executor/container/executor.go `Describe`). Always adds the overlay driver, because the Engine lists it under Skep's name, and only once the driver has a network.
+/// Lists the plugins as `Type/Name` in Swarm's order (moby daemon/cluster/executor/container/executor.go
+/// `Describe`). Always adds the overlay driver, because the Engine lists it under Skep's name, and only once
+/// the driver has a network.
 fn plugins(info: PluginsInfo) -> Vec<String> {
     let kinds = [
         ("Authorization", info.authorization),

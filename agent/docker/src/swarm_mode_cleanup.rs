@@ -1,4 +1,6 @@
-//! Removes leftovers of Docker's Swarm mode that would interfere with Skep: the namespaces of overlay networks, and the NAT rules of published ports. dockerd often exits before it has removed them, and never removes them outside of Swarm mode.
+//! Removes leftovers of Docker's Swarm mode that would interfere with Skep: the namespaces of overlay
+//! networks, and the NAT rules of published ports. dockerd often exits before it has removed them, and never
+//! removes them outside of Swarm mode.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -23,7 +25,8 @@ pub async fn remove_leftovers() -> anyhow::Result<Vec<String>> {
     Ok(removed)
 }
 
-/// Removes the namespaces of Swarm's overlays. Their VXLAN devices hold the host's UDP port 4789, which keeps Skep's device from coming up.
+/// Removes the namespaces of Swarm's overlays. Their VXLAN devices hold the host's UDP port 4789, which keeps
+/// Skep's device from coming up.
 fn remove_overlays() -> anyhow::Result<Vec<String>> {
     let entries = match fs::read_dir(NETNS_DIR) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -55,7 +58,8 @@ fn is_overlay(name: &str) -> bool {
         .is_some_and(|(counter, _)| counter.parse::<u32>().is_ok())
 }
 
-/// Flushes Swarm's NAT rules, which point to an address that no longer exists. Returns whether there were any rules.
+/// Flushes Swarm's NAT rules, which point to an address that no longer exists. Returns whether there were any
+/// rules.
 async fn flush_port_rules() -> anyhow::Result<bool> {
     let iptables = |action: &str| {
         Command::new("iptables")

@@ -45,7 +45,8 @@ impl TaskFiles {
     /// Writes the files to a new tmpfs for the task, replacing an earlier one.
     ///
     /// # Errors
-    /// Returns a [`FileError`] if a step fails. The next call, or [`TaskFiles::remove`], cleans up the partial result.
+    /// Returns a [`FileError`] if a step fails. The next call, or [`TaskFiles::remove`], cleans up the
+    /// partial result.
     pub fn write(
         &self,
         task_id: &str,

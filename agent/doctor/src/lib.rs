@@ -1,4 +1,7 @@
-//! `skep doctor`: finds problems that stop or slow down this node, and says how to fix each one. This file defines the command's options and exit codes, and the ports that must be open. `core/` has the checks, and `agent/node/src/daemon/findings.rs` adds the running agent's findings. `docs/reference/troubleshooting.md` explains each finding.
+//! `skep doctor`: finds problems that stop or slow down this node, and says how to fix each one. This file
+//! defines the command's options and exit codes, and the ports that must be open. `core/` has the checks, and
+//! `agent/node/src/daemon/findings.rs` adds the running agent's findings. `docs/reference/troubleshooting.md`
+//! explains each finding.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -155,7 +158,8 @@ async fn firewall_facts(
     })
 }
 
-/// Returns the interface that has this node's address. Outside a swarm, returns the interface of the default route.
+/// Returns the interface that has this node's address. Outside a swarm, returns the interface of the default
+/// route.
 async fn uplink(agent_report: &AgentReport) -> anyhow::Result<String> {
     let address = match &agent_report.member {
         Some(member) => member.address,

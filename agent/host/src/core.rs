@@ -5,5 +5,5 @@ pub mod cgroup;
 pub mod disk_space;
 pub mod iptables;
 pub mod nat;
-pub mod own_addresses;
+pub mod node_addresses;
 pub mod prometheus;

@@ -20,7 +20,8 @@ pub fn is_taken() -> bool {
     Path::new(DROP_IN).exists()
 }
 
-/// Returns the Docker Engine's socket on this host. `configured` is the path that the agent was started with. That path is ignored if Skep has taken it over, because the agent would otherwise call itself.
+/// Returns the Docker Engine's socket on this host. `configured` is the path that the agent was started with.
+/// That path is ignored if Skep has taken it over, because the agent would otherwise call itself.
 pub fn engine_socket(configured: Option<&Path>) -> PathBuf {
     let is_default =
         configured.is_none_or(|path| DEFAULT_SOCKET_PATHS.iter().any(|plain| path == Path::new(plain)));
@@ -31,7 +32,8 @@ pub fn engine_socket(configured: Option<&Path>) -> PathBuf {
     }
 }
 
-/// Returns the sockets for containers that mount Docker's socket. Prefers the relay's socket over the agent's, because only the relay's survives agent restarts.
+/// Returns the sockets for containers that mount Docker's socket. Prefers the relay's socket over the
+/// agent's, because only the relay's survives agent restarts.
 pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
     let skep = if engine == Path::new(ENGINE_SOCKET) {
         Path::new(DEFAULT_SOCKET)

@@ -1,7 +1,9 @@
 //! Host access that all of the agent's crates share.
 //!
-//! - Settings: [`options`] defines the options of `skep agent`, and [`config`] reads them from the configuration file.
-//! - Output: [`logging`] sets up the log, [`terminal`] prints to the terminal, and [`error_format`] formats errors.
+//! - Settings: [`options`] defines the options of `skep agent`, and [`config`] reads them from the
+//!   configuration file.
+//! - Output: [`logging`] sets up the log, [`terminal`] prints to the terminal, and [`error_format`] formats
+//!   errors.
 //! - [`core`] chooses the node's addresses and parses the kernel's and the firewall's text formats.
 //! - [`io`] reads facts about the host, calls systemd, and sends HTTP requests.
 //! - [`docker_socket`] has the paths of Docker's sockets.

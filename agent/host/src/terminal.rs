@@ -62,7 +62,8 @@ impl Write for SanitizedStderr {
     }
 }
 
-/// Escapes control characters, and characters that reverse the direction of text. Uses JSON's escape syntax, so that JSON output still parses to the same value.
+/// Escapes control characters, and characters that reverse the direction of text. Uses JSON's escape syntax,
+/// so that JSON output still parses to the same value.
 fn sanitize(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {

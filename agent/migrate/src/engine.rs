@@ -1,4 +1,7 @@
-//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `engine/rescue.rs` implements `rescue`. For a single host, `engine/in_place.rs` implements `run`, `engine/undo.rs` implements `undo`, and `engine/progress.rs` implements `status`. `engine/multi_host.rs` does the same for several hosts. The module `core` parses and translates the old swarm.
+//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `engine/rescue.rs`
+//! implements `rescue`. For a single host, `engine/in_place.rs` implements `run`, `engine/undo.rs` implements
+//! `undo`, and `engine/progress.rs` implements `status`. `engine/multi_host.rs` does the same for several
+//! hosts. The module `core` parses and translates the old swarm.
 
 mod common;
 mod downtime;

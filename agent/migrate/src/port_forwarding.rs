@@ -1,7 +1,10 @@
 //! Forwards connections to other hosts while a swarm migrates from Docker Swarm to Skep, so that every host
 //! serves every port.
 //!
-//! `skep migrate` calls [`set`] and [`clear`] on each host. They send a request to the agent's task in [`server`], which runs even while the Engine is in Swarm mode. [`forwarder`] applies the rules of `agent/network/src/core/port_forwarding/`, and `health_check` finds dead hosts. [`redeploy_check`] finds services that were deployed in Docker Swarm again after their migration.
+//! `skep migrate` calls [`set`] and [`clear`] on each host. They send a request to the agent's task in
+//! [`server`], which runs even while the Engine is in Swarm mode. [`forwarder`] applies the rules of
+//! `agent/network/src/core/port_forwarding/`, and `health_check` finds dead hosts. [`redeploy_check`] finds
+//! services that were deployed in Docker Swarm again after their migration.
 
 pub mod forwarder;
 mod health_check;

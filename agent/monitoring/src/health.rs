@@ -71,7 +71,8 @@ pub fn all(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
     [find(state, facts), recorded_issues(state)].concat()
 }
 
-/// Converts the health issues to findings for the local node. Omits issues about that node and its disks, because the node itself has newer details.
+/// Converts the health issues to findings for the local node. Omits issues about that node and its disks,
+/// because the node itself has newer details.
 pub fn to_findings(mut issues: Vec<HealthIssue>, local_id: &str) -> Vec<Finding> {
     issues.retain(|issue| !issue.matches("node", local_id) && !issue.matches("disk-full", local_id));
     let findings = issues.into_iter().map(|issue| issue.finding);

@@ -49,7 +49,8 @@ async fn data_dirs(host_context: &HostContext) -> Vec<PathBuf> {
     dirs
 }
 
-/// Returns Docker's data root. Falls back to the cached value if Docker does not respond, because measurements matter most when the node is unhealthy.
+/// Returns Docker's data root. Falls back to the cached value if Docker does not respond, because
+/// measurements matter most when the node is unhealthy.
 async fn data_root(host_context: &HostContext) -> Option<PathBuf> {
     let mut cached = host_context.data_root.lock().await;
     if cached
@@ -63,7 +64,8 @@ async fn data_root(host_context: &HostContext) -> Option<PathBuf> {
             }
             Err(_) => {
                 tracing::debug!("Docker takes long to say where its files are");
-                // Restart the cache's TTL. Otherwise each scrape of a busy node would wait for the timeout, and add to the Engine's load.
+                // Restart the cache's TTL. Otherwise each scrape of a busy node would wait for the timeout,
+                // and add to the Engine's load.
                 if let Some((queried_at, _)) = &mut *cached {
                     *queried_at = Instant::now();
                 }

@@ -1,4 +1,5 @@
-//! Queries the Engine whenever a bridge appears or disappears, to learn which of the host's bridges belong to Docker. `core/bridges.rs` uses the result.
+//! Queries the Engine whenever a bridge appears or disappears, to learn which of the host's bridges belong to
+//! Docker. `core/bridges.rs` uses the result.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::{Driver, NetworkError};
 
 /// Docker creates a bridge before it lists the network. Without this delay, a new bridge would look foreign.
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
-/// How often foreign bridges are classified again. Docker can adopt a foreign bridge without any change to the interfaces.
+/// How often foreign bridges are classified again. Docker can adopt a foreign bridge without any change to
+/// the interfaces.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// `interfaces` has the names of all bridges of the host.

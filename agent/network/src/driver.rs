@@ -71,7 +71,8 @@ pub enum DriverError {
 #[derive(Debug, Clone)]
 pub struct DataPlaneHandle {
     pub desired: watch::Receiver<DesiredNetworkState>,
-    /// Sends requests to the network reconciler to apply the current state. The reconciler responds once that state is in the kernel.
+    /// Sends requests to the network reconciler to apply the current state. The reconciler responds once that
+    /// state is in the kernel.
     pub apply: mpsc::Sender<ApplyRequest>,
     /// MTU of containers' interfaces, in bytes.
     pub mtu: watch::Receiver<u32>,

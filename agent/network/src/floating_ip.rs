@@ -1,6 +1,11 @@
-//! Manages floating IPs on this node. A floating IP moves to another node when its active node dies. `ingress/failover/src/core/lease.rs` elects the active node of each address, and `core/floating_ips.rs` chooses the interface.
+//! Manages floating IPs on this node. A floating IP moves to another node when its active node dies.
+//! `ingress/failover/src/core/lease.rs` elects the active node of each address, and `core/floating_ips.rs`
+//! chooses the interface.
 //!
-//! A takeover has two steps. First, [`io::probe_sink`] updates the kernel's map of active nodes and sends ARP, on the probe thread. Then [`io::address_reconciler`] adds the address to the interface and logs it. That reconciler is a separate task, and reads the active nodes from a watch channel. In clouds, [`io::provider`] also moves the address through the provider's API.
+//! A takeover has two steps. First, [`io::probe_sink`] updates the kernel's map of active nodes and sends
+//! ARP, on the probe thread. Then [`io::address_reconciler`] adds the address to the interface and logs it.
+//! That reconciler is a separate task, and reads the active nodes from a watch channel. In clouds,
+//! [`io::provider`] also moves the address through the provider's API.
 //!
 //! - [`core`]: pure functions: which interface an address belongs on, ARP packets and their schedule, ended
 //!   tasks;

@@ -40,7 +40,8 @@ pub struct IngressIpv6 {
 }
 
 impl IngressIpv6 {
-    /// The state of the `existing` endpoints starts as unknown, because an earlier agent may have configured their addresses.
+    /// The state of the `existing` endpoints starts as unknown, because an earlier agent may have configured
+    /// their addresses.
     pub fn new(existing: &BTreeMap<String, ConnectedEndpoint>) -> Self {
         let samples = watch::Sender::default();
         let (sender, warnings) = watch::channel(Vec::new());
@@ -53,7 +54,9 @@ impl IngressIpv6 {
         }
     }
 
-    /// Adds and removes IPv6 addresses, and returns a copy of `locals` that includes these addresses. The data plane must be updated afterwards, so that no client reaches a new task before the task has its address.
+    /// Adds and removes IPv6 addresses, and returns a copy of `locals` that includes these addresses. The
+    /// data plane must be updated afterwards, so that no client reaches a new task before the task has its
+    /// address.
     pub async fn sync(
         &mut self,
         assignments: &Assignments,

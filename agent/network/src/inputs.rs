@@ -17,7 +17,8 @@ use tokio::sync::watch;
 pub struct NetworkConfig {
     /// The directory for files that must survive a reboot.
     pub state_dir: PathBuf,
-    /// The directory for files that a reboot may remove: the namespace of encrypted networks, and the WireGuard control sockets.
+    /// The directory for files that a reboot may remove: the namespace of encrypted networks, and the
+    /// WireGuard control sockets.
     pub run_dir: PathBuf,
     /// This node's directory for pinned eBPF objects, on a bpffs.
     pub pin_dir: PathBuf,

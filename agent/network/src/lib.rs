@@ -153,7 +153,8 @@ impl Network {
         self.reports.outage.clone()
     }
 
-    /// Whether each node is alive, by node index. A node counts as dead while it does not respond to the probes of several peers.
+    /// Whether each node is alive, by node index. A node counts as dead while it does not respond to the
+    /// probes of several peers.
     pub fn alive(&self) -> watch::Receiver<Arc<BTreeMap<u32, bool>>> {
         self.probe.alive.clone()
     }
@@ -180,7 +181,8 @@ impl Network {
         self.probe.lease_statuses.clone()
     }
 
-    /// The cloud provider's view of the floating IPs that are active on this node. `None` without an ingress hook.
+    /// The cloud provider's view of the floating IPs that are active on this node. `None` without an ingress
+    /// hook.
     pub fn provider(&self) -> Option<watch::Receiver<provider::Statuses>> {
         self.provider.clone()
     }

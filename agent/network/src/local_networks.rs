@@ -19,7 +19,8 @@ impl Network {
     /// local network.
     ///
     /// # Errors
-    /// When the Engine is down, or a local network overlaps this one (the error names it). See [`NetworkError::is_transient`].
+    /// When the Engine is down, or a local network overlaps this one (the error names it). See
+    /// [`NetworkError::is_transient`].
     pub async fn ensure_local_network(&self, network: &NetworkAssignment) -> Result<String, NetworkError> {
         let _guard = self.local_network_lock.lock().await;
         if self.is_leaving.load(Ordering::Acquire) {

@@ -2,7 +2,11 @@
 //! `skep status` such as "published port ... does not work on this node" come from here. `core/tables.rs`
 //! decides which tasks get connections.
 //!
-//! The network reconciler owns the data plane. It reads the desired state, node liveness, the ended tasks, the driver's endpoints and the node's interfaces. It updates the eBPF maps, the firewall, the port reservations, the DNS table and the probes' peer list. Any change triggers one full update. A failed update is retried at the next tick. Liveness does not wait for an update, because the probes write it to the kernel at once: see [`crate::floating_ip::io::probe_sink`].
+//! The network reconciler owns the data plane. It reads the desired state, node liveness, the ended tasks,
+//! the driver's endpoints and the node's interfaces. It updates the eBPF maps, the firewall, the port
+//! reservations, the DNS table and the probes' peer list. Any change triggers one full update. A failed
+//! update is retried at the next tick. Liveness does not wait for an update, because the probes write it to
+//! the kernel at once: see [`crate::floating_ip::io::probe_sink`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

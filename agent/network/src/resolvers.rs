@@ -138,7 +138,8 @@ impl Shared {
         }
     }
 
-    /// Serves queries even before the redirect rules are installed, because after an agent restart the old rules still send queries to the sockets.
+    /// Serves queries even before the redirect rules are installed, because after an agent restart the old
+    /// rules still send queries to the sockets.
     async fn serve(
         &self,
         number: u32,

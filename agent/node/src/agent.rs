@@ -1,4 +1,6 @@
-//! `skep agent`: starts and stops the agent's components in order, and reports readiness and status to systemd. Refuses to start if the kernel is unsuitable, or if Docker is missing. Also decides who may use the API socket.
+//! `skep agent`: starts and stops the agent's components in order, and reports readiness and status to
+//! systemd. Refuses to start if the kernel is unsuitable, or if Docker is missing. Also decides who may use
+//! the API socket.
 //!
 //! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports
 //! `skep migrate` (`agent/migrate/src/port_forwarding.rs`).
@@ -38,7 +40,8 @@ use crate::state::AgentContext;
 
 /// How long `systemctl restart skep` waits for the node's network while Docker runs.
 const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long shutdown waits for other nodes to take over this node's floating IPs. They normally need less time. If no node takes over, the leases expire.
+/// How long shutdown waits for other nodes to take over this node's floating IPs. They normally need less
+/// time. If no node takes over, the leases expire.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before the Engine's Swarm mode is checked again.
 const ENGINE_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -156,7 +159,8 @@ fn report_migration_only_status(problem: Option<&str>) {
     )]);
 }
 
-/// Waits until the Engine has left Swarm mode. Polls the Engine's files, because a request to its socket would start an Engine that somebody has stopped on purpose.
+/// Waits until the Engine has left Swarm mode. Polls the Engine's files, because a request to its socket
+/// would start an Engine that somebody has stopped on purpose.
 async fn wait_for_swarm_mode_exit(data_root: &Path) {
     let state = data_root.join("swarm/docker-state.json");
     // An Engine that is still joining has no such file yet.
@@ -198,7 +202,8 @@ async fn run_daemon(daemon: Arc<Daemon>) -> anyhow::Result<()> {
     }
 }
 
-/// Whether Docker is running. Queries systemd, because the Engine's socket accepts connections before the Engine has started.
+/// Whether Docker is running. Queries systemd, because the Engine's socket accepts connections before the
+/// Engine has started.
 async fn is_docker_running() -> bool {
     match systemd::property("docker.service", "ActiveState").await {
         Ok(state) => state == "active",

@@ -137,7 +137,8 @@ impl Daemon {
         self.state.send_replace(State::Pending(String::new()));
     }
 
-    /// Waits until this node's manager runs, if it has one. Waits only within `MANAGER_START_TIMEOUT` of the agent's start.
+    /// Waits until this node's manager runs, if it has one. Waits only within `MANAGER_START_TIMEOUT` of the
+    /// agent's start.
     async fn wait_for_manager(&self) {
         let mut state = self.state.subscribe();
         let started = async {

@@ -59,7 +59,8 @@ const RELIST_INTERVAL: Duration = Duration::from_secs(10);
 /// If the Engine is down for longer than this, it is not just restarting, and the node gets no new tasks.
 const ENGINE_RESTART_GRACE: Duration = Duration::from_secs(15);
 
-/// A create or start call stops counting towards [`parallel_starts`] after this time. Such a call may hang because its volume's server is down.
+/// A create or start call stops counting towards [`parallel_starts`] after this time. Such a call may hang
+/// because its volume's server is down.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the shutdown waits for Engine calls that are in flight.

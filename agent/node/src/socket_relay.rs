@@ -149,7 +149,8 @@ impl Relay {
         down_since.get_or_insert_with(Instant::now).elapsed()
     }
 
-    /// Resets the downtime when the agent is back. This needs a task, because the agent may come back and go down again between two requests.
+    /// Resets the downtime when the agent is back. This needs a task, because the agent may come back and go
+    /// down again between two requests.
     async fn watch_for_recovery(self: Arc<Relay>) {
         while UnixStream::connect(&self.agent).await.is_err() {
             sleep(RETRY_DELAY).await;

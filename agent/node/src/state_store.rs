@@ -51,7 +51,8 @@ impl Storage {
         }
     }
 
-    /// Writes the assignments to disk. Call this before acting on them, so that a crash loses nothing that could have been written.
+    /// Writes the assignments to disk. Call this before acting on them, so that a crash loses nothing that
+    /// could have been written.
     pub async fn store(&mut self, desired: &DesiredState) {
         self.unwritten = Some(desired.clone());
         self.check().await;

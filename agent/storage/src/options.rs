@@ -21,7 +21,8 @@ pub struct Options {
     /// How long the target of `replication` keeps a recovery point after the next one has arrived. It drops
     /// recovery points sooner while the free space is below twice `keep_free`.
     pub history: Duration,
-    /// How many bytes the journal of `replication` may grow beyond twice the size of the data. The journal keeps growing while rounds end without a commit.
+    /// How many bytes the journal of `replication` may grow beyond twice the size of the data. The journal
+    /// keeps growing while rounds end without a commit.
     pub max_backlog: u64,
     /// Whether `replication::unpack` may hard-link files to the standby copy instead of copying them. This
     /// takes no space, but **a write to such a file changes the standby copy.**

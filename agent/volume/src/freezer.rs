@@ -164,7 +164,8 @@ impl Freezer {
         Freezer { run_dir, lock }
     }
 
-    /// Runs `work` while the containers are frozen, and returns the duration of the freeze. Returns `None` if the containers were thawed before the work was done.
+    /// Runs `work` while the containers are frozen, and returns the duration of the freeze. Returns `None` if
+    /// the containers were thawed before the work was done.
     pub async fn while_frozen(
         &self,
         freezer_files: &[PathBuf],
@@ -230,7 +231,8 @@ async fn with_guard(
         .unwrap_or(Ok(None))
 }
 
-/// Runs the guard process (`skep volume freeze`). Its exit code is 0 only if the containers stayed frozen until its input ended.
+/// Runs the guard process (`skep volume freeze`). Its exit code is 0 only if the containers stayed frozen
+/// until its input ended.
 ///
 /// # Errors
 /// Fails, before freezing anything, if the signal handlers cannot be installed.

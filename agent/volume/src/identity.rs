@@ -1,4 +1,5 @@
-//! Tracks the identity of this node's volumes, and reports to the managers which data the node has. The managers' rules are in `control/orchestrator/src/volume_data/records.rs`.
+//! Tracks the identity of this node's volumes, and reports to the managers which data the node has. The
+//! managers' rules are in `control/orchestrator/src/volume_data/records.rs`.
 //!
 //! - `marker.rs` stores a volume's id and generation beside its data, and `local/verify.rs` compares them
 //!   with the managers' record.
@@ -26,7 +27,8 @@ use crate::local::store::Store;
 
 /// The time between two scans while all volumes are in place.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
-/// The time between two scans while a volume lacks its data. The data may reappear, for example when a disk is mounted late.
+/// The time between two scans while a volume lacks its data. The data may reappear, for example when a disk
+/// is mounted late.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after an error, and while the managers' records differ from the report.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -124,7 +126,8 @@ async fn report_loop(
     }
 }
 
-/// Scans the volumes, and sends a report unless the managers are up to date. Returns the time until the next scan.
+/// Scans the volumes, and sends a report unless the managers are up to date. Returns the time until the next
+/// scan.
 async fn report(
     host: &impl Host,
     assignments: &Assignments,
@@ -153,7 +156,8 @@ struct Node {
 }
 
 impl Node {
-    /// Returns the volume's state. Also writes the marker for data that a move or a restore has installed. Starting a task would write it too, but there may be no task to start.
+    /// Returns the volume's state. Also writes the marker for data that a move or a restore has installed.
+    /// Starting a task would write it too, but there may be no task to start.
     async fn state(&self, assignment: &VolumeAssignment) -> Result<VolumeState, VolumeError> {
         let name = &assignment.expected.name;
         let disk = match crate::local::verify::inspect(&self.store, name).await? {

@@ -127,7 +127,8 @@ async fn volume_dirs(
     Ok(dirs.into_iter().collect())
 }
 
-/// Starts the watchdog unless one is running. A watchdog from an earlier run of the agent may still be running.
+/// Starts the watchdog unless one is running. A watchdog from an earlier run of the agent may still be
+/// running.
 fn start_watchdog(
     context: &NodeContext,
     files: &Files,
@@ -147,7 +148,8 @@ fn start_watchdog(
     Ok(())
 }
 
-/// Reports to the managers which epochs the watchdog has armed, and which leases the witnesses are not renewing.
+/// Reports to the managers which epochs the watchdog has armed, and which leases the witnesses are not
+/// renewing.
 async fn report(context: &NodeContext, files: &Files, desired: &DesiredState) -> Result<(), VolumeError> {
     let (armed, state) = in_place(|| Ok::<_, VolumeError>((files.armed()?, files.state()?)))?;
     for assignment in desired

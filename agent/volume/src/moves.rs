@@ -2,7 +2,9 @@
 //! (`control/orchestrator/src/plan/volume_moves.rs`). This file starts one async task for each move, and
 //! reports each task's status to the managers.
 //!
-//! `source.rs` and `target.rs` have the two sides' steps, time limits and retries. They do I/O only through `host.rs`, which uses `transport/connection.rs` and `listener.rs` for connections, `local/store.rs` for the data's paths, and the crate `skep-storage` for the copy itself. `local/inventory.rs` measures volumes.
+//! `source.rs` and `target.rs` have the two sides' steps, time limits and retries. They do I/O only through
+//! `host.rs`, which uses `transport/connection.rs` and `listener.rs` for connections, `local/store.rs` for
+//! the data's paths, and the crate `skep-storage` for the copy itself. `local/inventory.rs` measures volumes.
 //!
 //! An agent keeps no state of a move that it cannot reconstruct. After a restart, it resumes from the phase
 //! in its assignments and from the files on its disk.

@@ -91,7 +91,8 @@ fn generation_of(assignments: &Assignments) -> u64 {
     assignments.swarm.as_ref().map_or(0, |swarm| swarm.generation)
 }
 
-/// Runs `start` for each replication, passing the swarm's generation. Runs `sweep` periodically and whenever the managers drop replications, passing the dropped ids.
+/// Runs `start` for each replication, passing the swarm's generation. Runs `sweep` periodically and whenever
+/// the managers drop replications, passing the dropped ids.
 async fn reconcile<C, S>(
     mut desired: watch::Receiver<DesiredState>,
     start: impl Fn(u64, watch::Receiver<ReplicationAssignment>) -> C,

@@ -47,7 +47,8 @@ pub enum Request {
     Repository,
     /// Checks what a location holds, and returns a [`ProbeResult`].
     Probe(RepositoryConfig),
-    /// Sets the repository, and returns whether the key may delete. Without a password, the swarm's master key must open the repository.
+    /// Sets the repository, and returns whether the key may delete. Without a password, the swarm's master
+    /// key must open the repository.
     SetRepository {
         config: RepositoryConfig,
         password: Option<String>,

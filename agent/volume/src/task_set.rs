@@ -1,4 +1,5 @@
-//! Runs one async task for each assignment of some kind, such as a volume move. The task sees each change of its assignment, and is dropped when the assignment is gone.
+//! Runs one async task for each assignment of some kind, such as a volume move. The task sees each change of
+//! its assignment, and is dropped when the assignment is gone.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub struct TaskSet<T>(BTreeMap<String, (watch::Sender<T>, AbortOnDropHandle<()>)>);
 
 impl<T: Clone + PartialEq> TaskSet<T> {
-    /// Starts, updates and drops tasks so that they match the assignments. Returns the keys of the assignments that are gone.
+    /// Starts, updates and drops tasks so that they match the assignments. Returns the keys of the
+    /// assignments that are gone.
     pub fn sync<F>(
         &mut self,
         assignments: &BTreeMap<String, T>,

@@ -10,7 +10,8 @@ use crate::core::find;
 use crate::events::now;
 use crate::response::{ApiResult, api_error, ok};
 
-/// Explains the object that `reference` names: a service's name or id, or a task's id, container name or slot name such as `web.3`.
+/// Explains the object that `reference` names: a service's name or id, or a task's id, container name or slot
+/// name such as `web.3`.
 pub async fn show(api: &Api, reference: &str) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let explanations = if let Ok(service) = find::service(&state, reference) {

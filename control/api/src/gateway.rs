@@ -46,7 +46,8 @@ fn gateway_json(state: &ClusterState) -> Value {
     })
 }
 
-/// Encodes a service in the format in which the nodes' gateways receive it (see `ingress/gateway/src/feed.rs`).
+/// Encodes a service in the format in which the nodes' gateways receive it (see
+/// `ingress/gateway/src/feed.rs`).
 fn service_json(service: &ExposedServiceAssignment, tasks: &[&Task]) -> Value {
     let on_overlay = tasks.iter().filter_map(|task| {
         let mut networks = task.networks.iter();

@@ -39,7 +39,8 @@ pub fn check_json(api: &Api, scope: Scope, body: &Value) -> Result<(), ApiError>
     check_changes(api, new, std::iter::empty())
 }
 
-/// Checks the new and changed labels. A label that is already stored is accepted, so that it never blocks scaling or an urgent update.
+/// Checks the new and changed labels. A label that is already stored is accepted, so that it never blocks
+/// scaling or an urgent update.
 fn check_changes<'a>(
     api: &Api,
     mut new: impl Iterator<Item = Entry<'a>>,

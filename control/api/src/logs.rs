@@ -53,7 +53,8 @@ pub async fn task(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, 
     stream(api, Selector::Task(task.id.clone()), tty, version, query)
 }
 
-/// Validates the query as moby does (daemon/server/router/swarm/helpers.go swarmLogs, daemon/cluster/services.go ServiceLogs).
+/// Validates the query as moby does (daemon/server/router/swarm/helpers.go swarmLogs,
+/// daemon/cluster/services.go ServiceLogs).
 fn validate_query(query: &Query) -> Result<(), ApiError> {
     if !query.flag("stdout") && !query.flag("stderr") {
         return Err(bad_request("must specify at least one of 'stdout' or 'stderr'"));

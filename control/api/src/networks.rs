@@ -162,7 +162,8 @@ async fn create_local(api: &Api, call: ApiRequest, bytes: &Bytes, request: &Netw
     Ok(stream_response(proxy_with_body(api, call, body).await?))
 }
 
-/// Validates the scope and the IPAM settings. The messages are those of moby (daemon/network.go, daemon/libnetwork/controller.go and daemon/libnetwork/cnmallocator/provider.go).
+/// Validates the scope and the IPAM settings. The messages are those of moby (daemon/network.go,
+/// daemon/libnetwork/controller.go and daemon/libnetwork/cnmallocator/provider.go).
 fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
     if request.scope == "local" {
         let message = "cannot downgrade network scope for overlay networks";
@@ -182,7 +183,8 @@ fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether the swarm has a network of that name. Catches up with the leader first, because another manager may have just created or removed the network.
+/// Whether the swarm has a network of that name. Catches up with the leader first, because another manager
+/// may have just created or removed the network.
 async fn exists_in_swarm(manager: &Manager, name: &str) -> Result<bool, ApiError> {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();

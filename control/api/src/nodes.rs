@@ -32,7 +32,8 @@ pub(super) fn is_manager(node: &Node) -> bool {
     node.raft_id != 0 && (!node.manager_address.is_empty() || node.state() == NodeState::Down)
 }
 
-/// Whether a manager node is reachable. A node that left the swarm has no manager address, and counts as unreachable.
+/// Whether a manager node is reachable. A node that left the swarm has no manager address, and counts as
+/// unreachable.
 fn is_reachable(manager: &Manager, node: &Node) -> bool {
     !node.manager_address.is_empty() && manager.is_reachable(node.raft_id)
 }

@@ -80,13 +80,15 @@ struct ClientKeyBody {
     key: String,
 }
 
-/// Reads a backup key from the request body. `skep migrate undo` supplies its own key, so that reading the state does not change the swarm.
+/// Reads a backup key from the request body. `skep migrate undo` supplies its own key, so that reading the
+/// state does not change the swarm.
 async fn read_client_key(body: Incoming) -> Result<BackupKey, ApiError> {
     let ClientKeyBody { key } = read_skep_json(body).await?;
     BackupKey::parse(&key).map_err(|error| bad_request(error.to_string()))
 }
 
-/// Responds with a backup that contains every change acknowledged before the request. A manager without a leader cannot guarantee that, and refuses.
+/// Responds with a backup that contains every change acknowledged before the request. A manager without a
+/// leader cannot guarantee that, and refuses.
 async fn backup(api: &Api, client_key: Option<BackupKey>) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let key = match client_key {

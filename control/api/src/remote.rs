@@ -51,7 +51,8 @@ pub enum Caller {
 }
 
 pub enum Location {
-    /// The container is on this node, or does not exist. Holds the Engine's name for the container if the client used a different one.
+    /// The container is on this node, or does not exist. Holds the Engine's name for the container if the
+    /// client used a different one.
     Local(Option<String>),
     Remote(Arc<RemoteContainer>),
 }
@@ -234,7 +235,8 @@ fn publish_access_event(
     api.events.publish(access.event(now()));
 }
 
-/// Sends a GET request to another node. `path` must be one that [`remote_access::is_node_request`] allows. The body may be an endless stream.
+/// Sends a GET request to another node. `path` must be one that [`remote_access::is_node_request`] allows.
+/// The body may be an endless stream.
 pub async fn get(api: &Api, node_id: &str, path: &str) -> Result<hyper::Response<Incoming>, ApiError> {
     get_via_manager(require_manager(api.daemon.membership())?.as_ref(), node_id, path).await
 }

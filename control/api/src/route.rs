@@ -130,7 +130,8 @@ pub fn is_swarm_path(target: &str) -> bool {
     first.is_some_and(|first| swarm_prefixes.contains(&first))
 }
 
-/// Whether a request changes the swarm. Requests that only concern the Engine do not count, because the Engine must be able to cancel a pull or a build when the client disconnects.
+/// Whether a request changes the swarm. Requests that only concern the Engine do not count, because the
+/// Engine must be able to cancel a pull or a build when the client disconnects.
 pub fn is_mutation(method: &Method, target: &str) -> bool {
     let Ok((_, path)) = version::split(target) else {
         return false;

@@ -42,7 +42,8 @@ pub async fn handle(
     }
 }
 
-/// Lists secrets or configs. An object is listed if any id or name filter matches (swarmkit manager/controlapi/secret.go `ListSecrets`).
+/// Lists secrets or configs. An object is listed if any id or name filter matches (swarmkit
+/// manager/controlapi/secret.go `ListSecrets`).
 fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let allowed_keys: &[&str] = match kind {

@@ -26,7 +26,8 @@ pub async fn show(api: &Api) -> ApiResult {
     })
 }
 
-/// `POST .../finish`: raises the swarm to the newest level that any node supports. If some nodes do not support that level, fails with their names.
+/// `POST .../finish`: raises the swarm to the newest level that any node supports. If some nodes do not
+/// support that level, fails with their names.
 pub async fn finish(api: &Api) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
     let newest = state.nodes.values().map(|node| node.max_level).max();

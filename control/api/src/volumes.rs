@@ -41,7 +41,8 @@ pub async fn backups(api: &Api, call: ApiRequest) -> ApiResult {
     ok(&api.daemon.backups(request).await?)
 }
 
-/// Creates a volume, but rejects cluster volumes. An older Engine would silently create a local volume instead.
+/// Creates a volume, but rejects cluster volumes. An older Engine would silently create a local volume
+/// instead.
 async fn create(api: &Api, mut call: ApiRequest) -> ApiResult {
     let bytes = read_bytes(call.request.body_mut()).await?;
     if let Ok(body) = parse_json::<Value>(&bytes) {
@@ -53,7 +54,8 @@ async fn create(api: &Api, mut call: ApiRequest) -> ApiResult {
     Ok(stream_response(proxy_with_body(api, call, bytes.to_vec()).await?))
 }
 
-/// Prunes volumes. Newer clients expect named volumes to be kept unless they send `all`, but an older Engine always removes them, so Skep emulates the new behaviour.
+/// Prunes volumes. Newer clients expect named volumes to be kept unless they send `all`, but an older Engine
+/// always removes them, so Skep emulates the new behaviour.
 async fn prune(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
     let engine = api.engine.version_range().await?.newest;
     if !engine_compat::needs_emulation(call.version, engine, engine_compat::PRUNE_KEEPS_NAMED_VOLUMES) {
@@ -73,7 +75,8 @@ async fn prune(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
         return proxy_request(api, call).await;
     }
     let deleted = prune_anonymous(api, &filters).await?;
-    // The reclaimed space is reported as 0, because an older Engine can only determine it by measuring everything that it stores.
+    // The reclaimed space is reported as 0, because an older Engine can only determine it by measuring
+    // everything that it stores.
     ok(&json!({"VolumesDeleted": deleted, "SpaceReclaimed": 0}))
 }
 

@@ -1,4 +1,6 @@
-//! Provides the time on a manager. The manager uses its own clock, or the median of the managers' clocks if its own is wrong. `control/orchestrator/src/clock_skew.rs` sets the tolerance, and `raft/clock_sync.rs` sets how often managers compare their clocks.
+//! Provides the time on a manager. The manager uses its own clock, or the median of the managers' clocks if
+//! its own is wrong. `control/orchestrator/src/clock_skew.rs` sets the tolerance, and `raft/clock_sync.rs`
+//! sets how often managers compare their clocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -73,7 +75,8 @@ impl SwarmClock {
         self.now().div_euclid(1_000_000_000)
     }
 
-    /// Updates the time from the clocks of the other managers that responded. With an even number of clocks, the previous swarm time breaks the tie.
+    /// Updates the time from the clocks of the other managers that responded. With an even number of clocks,
+    /// the previous swarm time breaks the tie.
     pub fn update(&self, mut clocks: Vec<Timestamp>) {
         clocks.push(self.local.now());
         if clocks.len().is_multiple_of(2) {

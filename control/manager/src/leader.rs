@@ -57,7 +57,8 @@ use members::Members;
 
 /// The max number of queued reports. A full queue applies backpressure to the sessions, and so to the nodes.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
-/// A leader without a quorum for this long closes its sessions, so that nodes look for another leader. The timeout is longer than the leader lease, so that a short stall does not end every session.
+/// A leader without a quorum for this long closes its sessions, so that nodes look for another leader. The
+/// timeout is longer than the leader lease, so that a short stall does not end every session.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -33,11 +33,13 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
     /// The leader and its changes. `None` while no leader is reachable.
     fn leader(&self) -> watch::Receiver<Option<Leader>>;
-    /// For each connected node, returns the Raft index up to which it has applied the swarm's state. Empty if this manager is not the leader.
+    /// For each connected node, returns the Raft index up to which it has applied the swarm's state. Empty if
+    /// this manager is not the leader.
     fn applied_indexes(&self) -> BTreeMap<String, u64>;
     /// Commits a change through the leader and waits until this manager has applied it too.
     async fn propose(&self, change: Change) -> Result<Applied, ControlError>;
-    /// Like [`Self::propose`], but for a decision that this manager made as the leader. Fails with [`ControlError::NoLeader`] if another manager leads, because the decision may be out of date.
+    /// Like [`Self::propose`], but for a decision that this manager made as the leader. Fails with
+    /// [`ControlError::NoLeader`] if another manager leads, because the decision may be out of date.
     async fn propose_as_leader(&self, change: Change) -> Result<Applied, ControlError>;
     /// Waits until the local state holds everything that was committed before the call (Raft ReadIndex).
     async fn barrier(&self) -> Result<(), ControlError>;
@@ -58,9 +60,11 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn is_reachable(&self, raft_id: RaftId) -> bool;
     /// Whether the Raft group has other voters, as far as this manager knows.
     fn has_peers(&self) -> bool;
-    /// The percentage of the swarm's data that a joining manager has copied. Returns `None` if the manager is not joining.
+    /// The percentage of the swarm's data that a joining manager has copied. Returns `None` if the manager is
+    /// not joining.
     fn join_progress(&self, raft_id: RaftId) -> Option<u32>;
-    /// Polls the managers to check that the swarm keeps its quorum without `raft_id`. If not, [`ControlError::Refused`] gives the reason.
+    /// Polls the managers to check that the swarm keeps its quorum without `raft_id`. If not,
+    /// [`ControlError::Refused`] gives the reason.
     async fn check_removal(&self, raft_id: RaftId) -> Result<(), ControlError>;
     fn log_stats(&self) -> LogStats;
     /// A warning for users about this running manager, if any.
@@ -69,9 +73,11 @@ pub trait ManagerApi: Send + Sync + 'static {
     async fn find_peer_with_leader(&self) -> Option<String>;
     /// Why this manager stopped, if it did (`crate::raft::halt`).
     fn halted(&self) -> watch::Receiver<Option<String>>;
-    /// Suggests a `host:port` where another manager may be listening. This manager tries the address while it has no leader.
+    /// Suggests a `host:port` where another manager may be listening. This manager tries the address while it
+    /// has no leader.
     fn add_peer_hint(&self, address: &str);
-    /// Whether the manager stopped because its disk was not writable. The agent restarts the manager once the disk is writable again.
+    /// Whether the manager stopped because its disk was not writable. The agent restarts the manager once the
+    /// disk is writable again.
     fn is_waiting_for_disk(&self) -> bool;
     /// Whether this manager has just started, and does not yet know the leader or which managers are
     /// reachable.

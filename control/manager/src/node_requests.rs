@@ -1,4 +1,5 @@
-//! Asks a node, through the leader, to send a log or open a reverse tunnel to this manager. Contains log errors such as "node ... is not available". The `server` module receives the node's response.
+//! Asks a node, through the leader, to send a log or open a reverse tunnel to this manager. Contains log
+//! errors such as "node ... is not available". The `server` module receives the node's response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,7 +104,8 @@ impl NodeRequests {
         self.open(node_id, request).await
     }
 
-    /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `template`. Returns `None` if the node is not available.
+    /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `template`. Returns
+    /// `None` if the node is not available.
     pub async fn open(
         &self,
         node_id: &str,

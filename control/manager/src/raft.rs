@@ -7,10 +7,20 @@
 //! | [`propose::Proposer`] | writes and reads through the leader, and transfers leadership |
 //!
 //! Only this module can reach openraft's core. The other files, in reading order:
-//! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type parameters), [`record`] (their encoding), [`batch`] (several commands in one entry), [`halt`] (why a manager stopped).
-//! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`state_machine`] (the state and its snapshot), [`store`] (opens them all), [`seed`] (the store of a restored backup), [`snapshots`] (when to take a snapshot).
-//! - Between managers: [`network`] sends requests, [`handlers`] handles them. [`leader_lease`] and [`election`] (elections), [`heartbeat_rounds`] (counts heartbeat responses), [`request_ids`], [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's progress), [`health`] (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all addresses have changed).
-//! - Detecting disk rollbacks: [`lineage`] (which leader wrote what), [`high_water_mark`] (the newest entry known to be committed), [`history`] (combines these two), [`confirmed`] (what each member confirmed to this leader), [`rollback_detection`] (queries the other managers), [`admission`] (filters requests before openraft), [`audit`] (hashes of the state).
+//! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type
+//!   parameters), [`record`] (their encoding), [`batch`] (several commands in one entry), [`halt`] (why a
+//!   manager stopped).
+//! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`state_machine`] (the state and its snapshot),
+//!   [`store`] (opens them all), [`seed`] (the store of a restored backup), [`snapshots`] (when to take a
+//!   snapshot).
+//! - Between managers: [`network`] sends requests, [`handlers`] handles them. [`leader_lease`] and
+//!   [`election`] (elections), [`heartbeat_rounds`] (counts heartbeat responses), [`request_ids`],
+//!   [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's progress), [`health`]
+//!   (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all addresses have changed).
+//! - Detecting disk rollbacks: [`lineage`] (which leader wrote what), [`high_water_mark`] (the newest entry
+//!   known to be committed), [`history`] (combines these two), [`confirmed`] (what each member confirmed to
+//!   this leader), [`rollback_detection`] (queries the other managers), [`admission`] (filters requests
+//!   before openraft), [`audit`] (hashes of the state).
 //! - For the simulation: [`inspect`].
 
 pub mod admission;

@@ -2,10 +2,13 @@
 //! and who may use them.
 //!
 //! In reading order:
-//! - Messages: [`node_status`] (a node's status), [`wire`] (all other messages), [`contents`] (transfer of secrets and configs), [`chunking`] (splitting of large messages), [`report`] (task states).
-//! - Connections: [`tls`] (peer identity), [`gate`] (closes connections), [`address_overrides`] (new addresses of managers), [`channel`] (dialing), [`byte_stream`] (a byte stream inside a call).
+//! - Messages: [`node_status`] (a node's status), [`wire`] (all other messages), [`contents`] (transfer of
+//!   secrets and configs), [`chunking`] (splitting of large messages), [`report`] (task states).
+//! - Connections: [`tls`] (peer identity), [`gate`] (closes connections), [`address_overrides`] (new
+//!   addresses of managers), [`channel`] (dialing), [`byte_stream`] (a byte stream inside a call).
 //! - The node's side: [`client`] (its session, and all other calls).
-//! - The manager's side: [`pending_streams`] (logs and reverse tunnels that a manager requests from nodes), and [`crate::server`].
+//! - The manager's side: [`pending_streams`] (logs and reverse tunnels that a manager requests from nodes),
+//!   and [`crate::server`].
 
 pub mod address_overrides;
 pub mod byte_stream;
@@ -15,7 +18,7 @@ pub mod client;
 pub mod contents;
 pub mod core;
 pub mod gate;
-pub mod hello;
+pub mod node_status;
 pub mod peer_tls;
 pub mod pending_streams;
 mod report;

@@ -2,7 +2,9 @@
 //! promotes and demotes the node. `force_new_cluster.rs` and `restore.rs` recover a swarm. `start.rs` starts
 //! and stops all parts of a manager.
 //!
-//! A state directory holds `node.json` ([`files::MemberInfo`]), the identity (`node.crt`, `root.crt`) and, for a manager, `raft/`. A marker file exists while the node creates, joins or leaves a swarm ([`integrity`]).
+//! A state directory holds `node.json` ([`files::MemberInfo`]), the identity (`node.crt`, `root.crt`) and,
+//! for a manager, `raft/`. A marker file exists while the node creates, joins or leaves a swarm
+//! ([`integrity`]).
 
 pub mod autolock;
 pub mod bootstrap_calls;

@@ -191,7 +191,8 @@ impl StringEnum for IngressMode {
     const IGNORE_CASE: bool = false;
 }
 
-/// A floating IP, with the nodes that may hold it (owners) and the nodes that grant its lease (observers). The managers do not know which node is active, because the nodes agree on that among themselves.
+/// A floating IP, with the nodes that may hold it (owners) and the nodes that grant its lease (observers).
+/// The managers do not know which node is active, because the nodes agree on that among themselves.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FloatingIpAssignment {
     #[prost(string, tag = "1")]
@@ -376,7 +377,8 @@ pub struct TaskAssignment {
     /// The task's state as the managers know it. The node never reports an earlier state.
     #[prost(enumeration = "TaskState", tag = "9")]
     pub observed_state: i32,
-    /// Whether every reachable node has removed the task from its tables, so that the stop signal may be sent.
+    /// Whether every reachable node has removed the task from its tables, so that the stop signal may be
+    /// sent.
     #[prost(bool, tag = "10")]
     pub released: bool,
     /// The node's host name, for templates.

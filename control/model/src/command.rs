@@ -24,7 +24,8 @@ use crate::network::NetworkSpec;
 use crate::time::Timestamp;
 use crate::volume_replication::{PlanReplication, ReportLease, ReportReplication, SetReplicationInterval};
 
-/// One command in the Raft log. Tag 1000 is reserved for log entries with several commands (`control/manager/src/raft/batch.rs`).
+/// One command in the Raft log. Tag 1000 is reserved for log entries with several commands
+/// (`control/manager/src/raft/batch.rs`).
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
     /// The current time by the proposer's clock.
@@ -308,7 +309,9 @@ pub struct CreateService {
     pub spec: ServiceSpec,
 }
 
-/// Imports a service from Docker Swarm together with its task history. This is a single command, because the planners must never see the service without its history: they would start a database on an empty volume, or run a finished job again.
+/// Imports a service from Docker Swarm together with its task history. This is a single command, because the
+/// planners must never see the service without its history: they would start a database on an empty volume,
+/// or run a finished job again.
 #[derive(Clone, PartialEq, Message)]
 pub struct ImportService {
     /// `apply` reads the id, both specs, the published ports, the creation time and `import`.
@@ -368,7 +371,8 @@ pub struct TaskStep {
 
 #[derive(Clone, PartialEq, Oneof)]
 pub enum TaskAction {
-    /// Creates a task. `apply` allocates its addresses. If a network is full, the task stays NEW and shows the reason.
+    /// Creates a task. `apply` allocates its addresses. If a network is full, the task stays NEW and shows
+    /// the reason.
     #[prost(message, tag = "1")]
     Create(CreateTask),
     #[prost(message, tag = "2")]
@@ -427,7 +431,8 @@ pub struct CreateTask {
     /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
     #[prost(bool, tag = "9")]
     pub is_rebalance: bool,
-    /// The run that the task belongs to, for a service with concurrent runs. If absent, the task belongs to the newest run.
+    /// The run that the task belongs to, for a service with concurrent runs. If absent, the task belongs to
+    /// the newest run.
     #[prost(uint64, optional, tag = "10")]
     pub job_iteration: Option<u64>,
 }

@@ -21,7 +21,8 @@ pub struct DesiredState {
     pub assignments: Arc<Assignments>,
     /// Raft index of the set; 0 before the first set.
     pub index: u64,
-    /// Whether a COMPLETE set has arrived in this session. Until then, the node deletes nothing just because it is missing from `assignments`.
+    /// Whether a COMPLETE set has arrived in this session. Until then, the node deletes nothing just because
+    /// it is missing from `assignments`.
     pub complete: bool,
 }
 

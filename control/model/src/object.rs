@@ -75,7 +75,8 @@ pub struct Cluster {
     /// The new root certificate, while a rotation is under way.
     #[prost(message, optional, tag = "15")]
     pub root_rotation: Option<RootRotation>,
-    /// The feature level, which selects the rules for applying commands (`control/orchestrator/src/feature_level.rs`).
+    /// The feature level, which selects the rules for applying commands
+    /// (`control/orchestrator/src/feature_level.rs`).
     #[prost(uint32, tag = "16")]
     pub level: u32,
     /// The time since which all nodes have supported a higher feature level. 0 while any node does not.
@@ -189,7 +190,8 @@ pub struct Node {
     /// if it is about right.
     #[prost(int64, tag = "20")]
     pub clock_ahead_s: i64,
-    /// Whether the node has ever had a session with a leader. A node that never opens a session is removed after a while.
+    /// Whether the node has ever had a session with a leader. A node that never opens a session is removed
+    /// after a while.
     #[prost(bool, tag = "21")]
     pub had_session: bool,
     /// The id of the [`JoinToken`] that the node joined with. Empty for the worker or manager token.
@@ -283,7 +285,8 @@ pub struct TunnelKey {
     pub public_key: Vec<u8>,
 }
 
-/// Whether direct server return (DSR) works for a node, tested with probes that have another node's source address.
+/// Whether direct server return (DSR) works for a node, tested with probes that have another node's source
+/// address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum Dsr {
@@ -437,7 +440,8 @@ pub struct Task {
     /// above RUNNING. 0 until then.
     #[prost(uint64, tag = "13")]
     pub withdrawn_at: u64,
-    /// The service's endpoint mode and ports when the task was created. If the service's values change, the task is dirty and must be replaced.
+    /// The service's endpoint mode and ports when the task was created. If the service's values change, the
+    /// task is dirty and must be replaced.
     #[prost(message, optional, tag = "14")]
     pub endpoint: Option<EndpointSpec>,
     /// The earliest time of a delayed restart, at which the desired state changes from READY to RUNNING. 0 if
@@ -451,7 +455,8 @@ pub struct Task {
     /// at this time.
     #[prost(int64, tag = "17")]
     pub ran_at: Timestamp,
-    /// When the managers learned that the task ended or became unhealthy while it should have been running; 0 otherwise.
+    /// When the managers learned that the task ended or became unhealthy while it should have been running; 0
+    /// otherwise.
     #[prost(int64, tag = "18")]
     pub failed_at: Timestamp,
     /// When the managers decided that the task should stop; 0 until then.
@@ -480,7 +485,8 @@ pub struct Task {
     /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
-    /// For a task of an imported service, the end of the service's start-up period, copied when the task was assigned. 0 for all other tasks.
+    /// For a task of an imported service, the end of the service's start-up period, copied when the task was
+    /// assigned. 0 for all other tasks.
     #[prost(int64, tag = "35")]
     pub startup_until: Timestamp,
     /// Whether the task's data was moved from the node where the task ran to `volume_node`.

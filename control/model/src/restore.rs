@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`. A field is empty if its option is not given.
+/// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`. A field is empty if its option is
+/// not given.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AddressOptions {

@@ -60,7 +60,8 @@ pub struct DiskUsageStats {
     pub available: u64,
 }
 
-/// The resource usage of a task. Sizes are in bytes, times in nanoseconds. A value is `None` if the kernel does not track it for the container.
+/// The resource usage of a task. Sizes are in bytes, times in nanoseconds. A value is `None` if the kernel
+/// does not track it for the container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskUsageStats {

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::json::{AsString, StringEnum, is_empty};
 use crate::time::Nanos;
 
-/// A spec's `UpdateConfig` or `RollbackConfig` (moby api/types/swarm/service.go). The default is [`UpdateConfig::swarm_default`].
+/// A spec's `UpdateConfig` or `RollbackConfig` (moby api/types/swarm/service.go). The default is
+/// [`UpdateConfig::swarm_default`].
 #[derive(Clone, Copy, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UpdateConfig {

@@ -43,7 +43,8 @@ pub struct VolumeRecord {
     /// Where the data of this generation comes from.
     #[prost(enumeration = "VolumeSource", tag = "10")]
     pub source: i32,
-    /// The generation that was lost, or 0. A node that still has the data of that generation keeps using it, and ignores `source`.
+    /// The generation that was lost, or 0. A node that still has the data of that generation keeps using it,
+    /// and ignores `source`.
     #[prost(uint64, tag = "11")]
     pub resumes: u64,
     /// Whether the node has ever had the data of this generation. Until then, the volume may be assigned to
@@ -72,7 +73,8 @@ pub struct VolumeRecord {
     /// Whether the record comes from an older state of the swarm, so that nodes may have newer generations.
     #[prost(bool, tag = "19")]
     pub is_unverified: bool,
-    /// Whether the record comes from an older state of the swarm, so that the repository may have newer backups.
+    /// Whether the record comes from an older state of the swarm, so that the repository may have newer
+    /// backups.
     #[prost(bool, tag = "20")]
     pub has_unrecorded_backups: bool,
 }
@@ -207,7 +209,8 @@ impl BackupRef {
     }
 }
 
-/// Describes the data that a node must have under a volume's name. The node checks this before it starts a task on the volume, or reads the volume for a backup, replication or move.
+/// Describes the data that a node must have under a volume's name. The node checks this before it starts a
+/// task on the volume, or reads the volume for a backup, replication or move.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeAssignment {
     #[prost(message, required, tag = "1")]
@@ -300,7 +303,8 @@ pub struct ImportVolumes {
     pub volumes: Vec<VolumeRecord>,
 }
 
-/// Removes the records of the volumes with a given name. A task that uses the name afterwards gets a new volume.
+/// Removes the records of the volumes with a given name. A task that uses the name afterwards gets a new
+/// volume.
 #[derive(Clone, PartialEq, Message)]
 pub struct ForgetVolume {
     #[prost(string, tag = "1")]

@@ -43,7 +43,8 @@ pub struct VolumeReplication {
     pub source: ReplicationStatus,
     #[prost(message, required, tag = "10")]
     pub standby: ReplicationStatus,
-    /// The time between the two newest recovery points that the standby node has reported; 0 until there are two.
+    /// The time between the two newest recovery points that the standby node has reported; 0 until there are
+    /// two.
     #[prost(int64, tag = "11")]
     pub actual_interval: Nanos,
     /// The recovery points in the standby node's history at which the data had changed, oldest first. The
@@ -119,7 +120,8 @@ pub struct VolumeLease {
     /// Whether a standby has taken over.
     #[prost(bool, tag = "7")]
     pub is_lost: bool,
-    /// An upper bound for the time of a voting witness's last contact with the node. The tasks may have run until about then.
+    /// An upper bound for the time of a voting witness's last contact with the node. The tasks may have run
+    /// until about then.
     #[prost(int64, tag = "8")]
     pub last_contact_at: Timestamp,
 }
@@ -211,7 +213,8 @@ pub struct ReportLease {
     /// How long the witness has had no contact with the lease's node.
     #[prost(int64, tag = "4")]
     pub silence: Nanos,
-    /// The lease's node sets this flag, instead of arming the epoch, if the lease is expiring although the managers are reachable. Such a report ends the lease.
+    /// The lease's node sets this flag, instead of arming the epoch, if the lease is expiring although the
+    /// managers are reachable. Such a report ends the lease.
     #[prost(bool, tag = "5")]
     pub is_expiring: bool,
 }

@@ -34,7 +34,8 @@ pub fn is_withdrawn(task: &Task) -> bool {
     task.withdrawn_at != 0 && !has_ended(task)
 }
 
-/// Builds all assignments of a node. `released` holds the ids of the stopping tasks to which no node sends new connections any more.
+/// Builds all assignments of a node. `released` holds the ids of the stopping tasks to which no node sends
+/// new connections any more.
 ///
 /// - Every node gets the swarm, all nodes, all published services with their serving tasks, and all floating
 ///   IPs. A node gets another node's WireGuard keys only if the two share an encrypted network.
@@ -112,7 +113,8 @@ fn common_assignments(state: &ClusterState) -> Assignments {
     assignments
 }
 
-/// A node's volume assignments. They may depend on anything in the state, so the leader builds them for each node and each state. This function must be very cheap for a node without volume assignments.
+/// A node's volume assignments. They may depend on anything in the state, so the leader builds them for each
+/// node and each state. This function must be very cheap for a node without volume assignments.
 fn volume_assignments(state: &ClusterState, node_id: &str) -> Assignments {
     let mut assignments = backups::assignments::assignments(state, node_id);
     assignments.extend([

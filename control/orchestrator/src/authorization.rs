@@ -120,7 +120,8 @@ fn check_expiry(claims: &CertClaims, now: i64) -> Result<(), Denied> {
 }
 
 impl View<'_> {
-    /// Checks that the caller may use a method that requires `access`. The claims must come from a certificate of this swarm.
+    /// Checks that the caller may use a method that requires `access`. The claims must come from a
+    /// certificate of this swarm.
     pub fn admit(&self, claims: &CertClaims, access: Access) -> Result<(), Denied> {
         let is_newer_than_state = claims.subject.since > log_position(self.state);
         let node = self.state.nodes.get(&claims.subject.node_id);

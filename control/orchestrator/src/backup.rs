@@ -125,7 +125,8 @@ impl Backup {
         Ok(with_checksum([HEADER, &nonce, &sealed].concat()))
     }
 
-    /// Decrypts and parses a backup file. `max_level` is the highest feature level that this version of Skep supports.
+    /// Decrypts and parses a backup file. `max_level` is the highest feature level that this version of Skep
+    /// supports.
     pub fn open(file: &[u8], key: &BackupKey, max_level: u32) -> Result<Backup, BackupError> {
         let (nonce, sealed) = check(file)?.split_first_chunk().ok_or(BackupError::Damaged)?;
         let plain = key.cipher().open(*nonce, HEADER, sealed);

@@ -18,7 +18,8 @@ pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.get(times.len() / 2).copied()
 }
 
-/// Returns the node's `local` time if it is close to `expected`, and otherwise returns `expected`. `expected` is the last median of all clocks, plus the time that has passed since then.
+/// Returns the node's `local` time if it is close to `expected`, and otherwise returns `expected`. `expected`
+/// is the last median of all clocks, plus the time that has passed since then.
 pub fn effective_time(local: Timestamp, expected: Timestamp) -> Timestamp {
     if local.abs_diff(expected) <= TOLERANCE.unsigned_abs() {
         local
@@ -27,7 +28,9 @@ pub fn effective_time(local: Timestamp, expected: Timestamp) -> Timestamp {
     }
 }
 
-/// Returns how far the `local` clock is ahead of the median of the other clocks. A negative result means that it is behind. `clocks` must be sorted and include `local`. The result is 0 if `local` lies between the two middle values, or if there is no other clock.
+/// Returns how far the `local` clock is ahead of the median of the other clocks. A negative result means that
+/// it is behind. `clocks` must be sorted and include `local`. The result is 0 if `local` lies between the two
+/// middle values, or if there is no other clock.
 pub fn skew(clocks: &[i64], local: i64) -> i64 {
     let position = clocks.partition_point(|clock| *clock < local);
     let other = |n: usize| clocks.get(n + usize::from(n >= position)).copied();
@@ -38,7 +41,9 @@ pub fn skew(clocks: &[i64], local: i64) -> i64 {
     }
 }
 
-/// Decides whether a node's stored clock difference needs an update. `recorded` is the stored value and `measured` is the current value, both in seconds. Returns the new value to store, or `None` to keep the old value. A value of 0 means that the clock is about right.
+/// Decides whether a node's stored clock difference needs an update. `recorded` is the stored value and
+/// `measured` is the current value, both in seconds. Returns the new value to store, or `None` to keep the
+/// old value. A value of 0 means that the clock is about right.
 pub fn skew_update(recorded: i64, measured: i64) -> Option<i64> {
     let measured = if measured.abs() < SKEW_CLEAR_SECS || (recorded == 0 && measured.abs() < SKEW_WARN_SECS) {
         0

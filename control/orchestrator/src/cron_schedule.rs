@@ -90,7 +90,8 @@ impl Schedule {
         Some(DueTimes { newest, earlier })
     }
 
-    /// Returns the last scheduled time between `last_handled` and `until`, or `last_handled` if there is no such time. Uses a binary search, because a schedule may have been due millions of times.
+    /// Returns the last scheduled time between `last_handled` and `until`, or `last_handled` if there is no
+    /// such time. Uses a binary search, because a schedule may have been due millions of times.
     fn last_due(&self, last_handled: Timestamp, until: Timestamp) -> Timestamp {
         let next = |after| self.next(last_handled, after).filter(|tick| *tick <= until);
         let mut low = last_handled;

@@ -3,7 +3,8 @@
 
 use skep_model::*;
 
-/// Describes a change that a user requested. Returns `None` for the swarm's internal changes, such as plans and reports.
+/// Describes a change that a user requested. Returns `None` for the swarm's internal changes, such as plans
+/// and reports.
 pub fn describe(change: &Change) -> Option<String> {
     let kind_name = |kind: i32| match PayloadKind::try_from(kind) {
         Ok(PayloadKind::Secret) => "secret",

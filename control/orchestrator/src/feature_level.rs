@@ -94,7 +94,8 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Rejection> {
     )))
 }
 
-/// Checks that a node's version is new enough for the swarm. `max_level` is the highest level that the node supports.
+/// Checks that a node's version is new enough for the swarm. `max_level` is the highest level that the node
+/// supports.
 ///
 /// # Errors
 /// The node's version is too old. The error says what to do.

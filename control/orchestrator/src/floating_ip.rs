@@ -1,4 +1,7 @@
-//! Decides which nodes may be the active node of a floating IP, and explains why a node may not ("its availability is drain"). Reads the labels `skep.ingress.mode` and `skep.ingress.address`. The nodes in an address's failover order are its *owners*. This file limits their number, and `plan/floating_ip.rs` ranks them.
+//! Decides which nodes may be the active node of a floating IP, and explains why a node may not ("its
+//! availability is drain"). Reads the labels `skep.ingress.mode` and `skep.ingress.address`. The nodes in an
+//! address's failover order are its *owners*. This file limits their number, and `plan/floating_ip.rs` ranks
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,9 +11,12 @@ use skep_model::*;
 use crate::constraint;
 use crate::state::*;
 
-/// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or `local`.
+/// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or
+/// `local`.
 pub const MODE_LABEL: &str = "skep.ingress.mode";
-/// This service label restricts the service's published ports to one floating IP. Without the label, the ports are published on every node's own addresses, and on every floating IP that appears in no service's label.
+/// This service label restricts the service's published ports to one floating IP. Without the label, the
+/// ports are published on every node's own addresses, and on every floating IP that appears in no service's
+/// label.
 pub const ADDRESS_LABEL: &str = "skep.ingress.address";
 
 /// The maximum number of failover nodes (owners) per address. More would not help failover, and each owner
@@ -62,7 +68,8 @@ pub struct ServiceIndex<'a> {
     by_address: BTreeMap<IpAddr, Vec<&'a Service>>,
     /// Services that publish ports through the mesh and name no floating IP.
     shared: Vec<&'a Service>,
-    /// Maps the id of each service in mode `local` to the nodes where a task of that service accepts new connections.
+    /// Maps the id of each service in mode `local` to the nodes where a task of that service accepts new
+    /// connections.
     nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
 }
 
@@ -87,7 +94,8 @@ impl<'a> ServiceIndex<'a> {
         index
     }
 
-    /// The services that have this floating IP in their label. If there are any, no other service is published on the address.
+    /// The services that have this floating IP in their label. If there are any, no other service is
+    /// published on the address.
     pub fn dedicated_services(&self, address: &FloatingIp) -> &[&'a Service] {
         let services = parse_ip(&address.spec.address).and_then(|a| self.by_address.get(&a));
         services.map_or(&[], Vec::as_slice)
@@ -104,13 +112,15 @@ impl<'a> ServiceIndex<'a> {
         }
     }
 
-    /// The services that are published on this address in mode `local`. In that mode, the node that receives a connection must also serve it.
+    /// The services that are published on this address in mode `local`. In that mode, the node that receives
+    /// a connection must also serve it.
     fn local_services(&self, address: &FloatingIp) -> impl Iterator<Item = &'a Service> {
         let services = self.services_on(address).iter().copied();
         services.filter(|s| is_local(s))
     }
 
-    /// Whether moving the address to another node breaks connections. This is the case if a service uses the address in mode `local`.
+    /// Whether moving the address to another node breaks connections. This is the case if a service uses the
+    /// address in mode `local`.
     pub fn move_breaks_connections(&self, address: &FloatingIp) -> bool {
         self.local_services(address).next().is_some()
     }
@@ -138,7 +148,10 @@ pub struct Candidates<'a> {
     pub all: Vec<&'a Node>,
 }
 
-/// Finds the nodes that may become the address's active node. They must be ready, have availability `active`, and meet the address's constraints. Some services may use the address in mode `local`. The nodes that run the highest number of these services are preferred. If all of the address's services are in mode `local`, only preferred nodes are candidates. If no node runs any of the `local` services, all nodes rank equally.
+/// Finds the nodes that may become the address's active node. They must be ready, have availability `active`,
+/// and meet the address's constraints. Some services may use the address in mode `local`. The nodes that run
+/// the highest number of these services are preferred. If all of the address's services are in mode `local`,
+/// only preferred nodes are candidates. If no node runs any of the `local` services, all nodes rank equally.
 ///
 /// If the managers cannot reach any suitable node, the address's current owners remain candidates, because
 /// they may still be working.
@@ -165,7 +178,8 @@ pub fn candidates<'a>(state: &'a ClusterState, index: &ServiceIndex, address: &F
     Candidates { preferred, all }
 }
 
-/// Explains why the node may not be first in the address's failover order. Returns `None` if the node is eligible.
+/// Explains why the node may not be first in the address's failover order. Returns `None` if the node is
+/// eligible.
 pub fn refusal_reason(state: &ClusterState, address: &FloatingIp, node: &Node) -> Option<String> {
     let index = ServiceIndex::new(state);
     let reason = ineligible_reason(address, node);

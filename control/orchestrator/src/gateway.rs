@@ -67,7 +67,8 @@ pub fn is_strict(state: &ClusterState) -> bool {
     !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
 }
 
-/// Whether a service's labels request a route. The gateway applies the same rules in `ingress/gateway/src/core/labels.rs`.
+/// Whether a service's labels request a route. The gateway applies the same rules in
+/// `ingress/gateway/src/core/labels.rs`.
 pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
     let has_skep_labels = labels.keys().any(|key| {
         starts_with_ignore_case(key, SKEP_HTTP_PREFIX) && !starts_with_ignore_case(key, MIDDLEWARES_PREFIX)

@@ -96,7 +96,8 @@ impl ResourcePool {
         assigned
     }
 
-    /// Subtracts a task's resources. Skips a resource that the node no longer has. Also skips it if the node now lists that kind by name instead of by amount, or vice versa.
+    /// Subtracts a task's resources. Skips a resource that the node no longer has. Also skips it if the node
+    /// now lists that kind by name instead of by amount, or vice versa.
     pub fn take(&mut self, assigned: &[GenericResource]) {
         for resource in assigned {
             match (self.0.get_mut(&resource.kind), &resource.name) {

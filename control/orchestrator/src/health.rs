@@ -54,10 +54,12 @@ enum Rule {
     Swarm(fn(&ClusterState, &Observations) -> Option<HealthIssue>),
 }
 
-/// A disk counts as nearly full when its free space is below both `size / DISK_FREE_DIVISOR` and [`DISK_MIN_FREE_BYTES`].
+/// A disk counts as nearly full when its free space is below both `size / DISK_FREE_DIVISOR` and
+/// [`DISK_MIN_FREE_BYTES`].
 pub const DISK_FREE_DIVISOR: u64 = 10;
 pub const DISK_MIN_FREE_BYTES: u64 = 5 << 30;
-/// A certificate is reported when less than `1 / CERT_LIFETIME_DIVISOR` of its lifetime remains. Renewal starts when a third remains.
+/// A certificate is reported when less than `1 / CERT_LIFETIME_DIVISOR` of its lifetime remains. Renewal
+/// starts when a third remains.
 pub const CERT_LIFETIME_DIVISOR: i64 = 6;
 /// A certificate is never reported while it is valid for more than this many seconds.
 pub const CERT_WARN_SECS: i64 = 14 * DAY;

@@ -257,7 +257,8 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
     })
 }
 
-/// The `(protocol, port)` pairs that `publisher` cannot publish. A port is taken if another service publishes it in host mode. It is also taken if another service publishes it on the same floating IPs as `publisher`.
+/// The `(protocol, port)` pairs that `publisher` cannot publish. A port is taken if another service publishes
+/// it in host mode. It is also taken if another service publishes it on the same floating IPs as `publisher`.
 pub fn used_ports(state: &ClusterState, publisher: &Service) -> BTreeSet<(i32, u32)> {
     let scope = scope_of(publisher);
     let others = state.services.values().filter(|s| s.id != publisher.id);

@@ -125,7 +125,8 @@ impl Entry<'_> {
     }
 }
 
-/// Suggests a valid key for a typo: the key that is most similar to `key`, or else a key with the same last segment.
+/// Suggests a valid key for a typo: the key that is most similar to `key`, or else a key with the same last
+/// segment.
 fn suggestion(key: &str) -> Option<String> {
     if key.len() > MAX_SUGGESTION_KEY_LEN {
         return None;
@@ -150,7 +151,8 @@ pub fn warnings<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<String> {
     warnings.take(MAX_WARNINGS).collect()
 }
 
-/// Warns about Traefik labels on containers. Such labels are not refused, because a Traefik instance that watches containers may read them.
+/// Warns about Traefik labels on containers. Such labels are not refused, because a Traefik instance that
+/// watches containers may read them.
 pub fn traefik_warning(spec: &ServiceSpec) -> Option<String> {
     let mut keys = spec.task.container.labels.keys();
     let key = keys.find(|key| starts_with_ignore_case(key, "traefik.") && !spec.labels.contains_key(*key))?;
@@ -160,7 +162,8 @@ pub fn traefik_warning(spec: &ServiceSpec) -> Option<String> {
     ))
 }
 
-/// Lists the objects that have ineffective labels. Each entry has a title, such as `service web`, and a warning.
+/// Lists the objects that have ineffective labels. Each entry has a title, such as `service web`, and a
+/// warning.
 pub fn stored_warnings(state: &ClusterState) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut add = |kind: &str, name: &str, warnings: Vec<String>| {

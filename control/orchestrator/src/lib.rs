@@ -4,12 +4,13 @@
 //! A change passes through these modules in order:
 //! 1. [`check`] and [`validate`] reject a command that is invalid in any state. [`labels`] lists all `skep.*`
 //!    labels.
-//! 2. [`apply`] applies a committed command to the [`state`], and allocates addresses and ports. [`feature_level`]
-//!    versions its rules.
+//! 2. [`apply`] applies a committed command to the [`state`], and allocates addresses and ports.
+//!    [`feature_level`] versions its rules.
 //! 3. [`plan`] creates, schedules, updates, restarts and removes tasks.
 //! 4. [`assign`] selects the assignments of each node.
 //!
-//! The rules of individual features are in [`network`], [`gateway`], [`volume`], [`cron`] and [`template`]. [`health`] has the health rules of `skep status`, and [`explain`] says why a task is pending.
+//! The rules of individual features are in [`network`], [`gateway`], [`volume`], [`cron`] and [`template`].
+//! [`health`] has the health rules of `skep status`, and [`explain`] says why a task is pending.
 
 pub mod abandoned_joins;
 pub mod apply;

@@ -19,7 +19,8 @@ pub struct ServiceStatus {
 }
 
 impl ServiceStatus {
-    /// Computes the same counts as [`ServiceTasks::from_state`]. For a replicated service it uses an index instead of reading the tasks, because most tasks are only history.
+    /// Computes the same counts as [`ServiceTasks::from_state`]. For a replicated service it uses an index
+    /// instead of reading the tasks, because most tasks are only history.
     pub fn new(state: &ClusterState, service: &Service) -> ServiceStatus {
         match &service.spec.mode {
             Some(ServiceMode::Replicated(mode)) if service.cron.is_none() && service.job.is_none() => {
@@ -48,7 +49,9 @@ impl<'a> ServiceTasks<'a> {
         ServiceTasks::new(service, tasks.map(|task| &**task).collect())
     }
 
-    /// Counts tasks like swarmkit (manager/controlapi/service.go `ListServiceStatuses`). For a job, only the current iteration counts. A task counts as running only if it has not been asked to stop, because a task on a dead node keeps the state RUNNING forever.
+    /// Counts tasks like swarmkit (manager/controlapi/service.go `ListServiceStatuses`). For a job, only the
+    /// current iteration counts. A task counts as running only if it has not been asked to stop, because a
+    /// task on a dead node keeps the state RUNNING forever.
     fn new(service: &'a Service, tasks: Vec<&'a Task>) -> ServiceTasks<'a> {
         let iteration = service.job.map(|job| job.iteration);
         let present = tasks.iter().filter(|task| task.job_iteration == iteration);
@@ -58,7 +61,8 @@ impl<'a> ServiceTasks<'a> {
             desired_tasks: match &service.spec.mode {
                 Some(ServiceMode::Replicated(mode)) if service.cron.is_none() => mode.replicas.unwrap_or(1),
                 Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent,
-                // For global and scheduled services, count the tasks that should run. A scheduled service has such tasks only during a run.
+                // For global and scheduled services, count the tasks that should run. A scheduled service has
+                // such tasks only during a run.
                 Some(_) => count(occupies_slot),
                 None => 1,
             },

@@ -37,7 +37,8 @@ pub use skip_cache::SkipCache;
 /// floating IP. `new_id` generates object ids. `skip_cache` says which services can be skipped.
 /// `SkipCache::default()` skips no service.
 ///
-/// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat an earlier leader's decisions. (Even then, `apply` refuses to create a duplicate task in a slot.)
+/// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat
+/// an earlier leader's decisions. (Even then, `apply` refuses to create a duplicate task in a slot.)
 pub fn plan(
     state: &ClusterState,
     now: Timestamp,

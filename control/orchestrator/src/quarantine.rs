@@ -104,7 +104,8 @@ impl QuarantinedAddresses {
         }
     }
 
-    /// Shortens the quarantine of the addresses that are reserved on this node, so that it ends no later than `until`.
+    /// Shortens the quarantine of the addresses that are reserved on this node, so that it ends no later than
+    /// `until`.
     pub fn shorten(&mut self, node_id: &str, until: Timestamp) {
         let later = self
             .by_expiry

@@ -28,7 +28,8 @@ pub struct Host {
     pub max_level: u32,
 }
 
-/// Makes `host` the only manager in the backup's state. `key` is the digest of the host's new public key. `proof_key` must be random.
+/// Makes `host` the only manager in the backup's state. `key` is the digest of the host's new public key.
+/// `proof_key` must be random.
 pub fn take_over(
     backup: Backup,
     host: &Host,

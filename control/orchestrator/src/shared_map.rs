@@ -1,4 +1,6 @@
-//! A persistent sorted map: clones share their memory. Each log entry publishes a clone of the swarm's state, and the leader compares these clones. With a `BTreeMap`, cloning and comparing would take time for every object, not only for the changed objects.
+//! A persistent sorted map: clones share their memory. Each log entry publishes a clone of the swarm's state,
+//! and the leader compares these clones. With a `BTreeMap`, cloning and comparing would take time for every
+//! object, not only for the changed objects.
 //!
 //! The entries are stored in a B-tree (`shared_map/tree.rs`). Cloning takes constant time, and a write copies
 //! one path. A comparison skips the branches that both maps share. No persistent map on crates.io with a
@@ -52,12 +54,14 @@ impl<K, V> SharedMap<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// Iterates from the first key for which `is_before` is false. `is_before` must be false for all later keys too.
+    /// Iterates from the first key for which `is_before` is false. `is_before` must be false for all later
+    /// keys too.
     pub fn iter_from(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
         self.seek(|link| is_before(link.last_entry().0))
     }
 
-    /// Iterates from the first key whose prefix is at least `prefix`. Faster than [`Self::iter_from`], because no key is read.
+    /// Iterates from the first key whose prefix is at least `prefix`. Faster than [`Self::iter_from`],
+    /// because no key is read.
     pub fn iter_from_prefix(&self, prefix: Prefix) -> Iter<'_, K, V> {
         self.seek(|link| link.last < prefix)
     }
@@ -215,7 +219,8 @@ impl<K: Ord, T> SharedMap<K, Arc<T>> {
     }
 }
 
-/// An iterator over the keys or the values. It is a named type, because an `impl Iterator` would keep the map borrowed until the end of its scope.
+/// An iterator over the keys or the values. It is a named type, because an `impl Iterator` would keep the map
+/// borrowed until the end of its scope.
 pub type Projection<'a, K, V, T> = std::iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> &'a T>;
 
 pub struct Iter<'a, K, V> {
@@ -226,7 +231,8 @@ pub struct Iter<'a, K, V> {
 }
 
 impl<'a, K, V> Iter<'a, K, V> {
-    /// Returns the next link without consuming it, and makes it the first of `links`. Returns `None` at the end of the map.
+    /// Returns the next link without consuming it, and makes it the first of `links`. Returns `None` at the
+    /// end of the map.
     fn front(&mut self) -> Option<&'a Link<K, V>> {
         if self.links.is_empty() {
             self.links = self.stack.pop()?;

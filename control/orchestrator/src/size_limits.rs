@@ -15,7 +15,9 @@ use crate::errors::invalid;
 pub const MAX_TASKS: u64 = 100_000;
 /// The max total size of one service's tasks, in bytes. In a snapshot, each task has a copy of the spec.
 const MAX_TASKS_BYTES: u64 = 256 << 20;
-/// The max size of any change, in bytes. A log entry that does not fit into a message could never reach the other managers, and would block all later entries. The other half of the message is left for the entries that are sent in the same batch.
+/// The max size of any change, in bytes. A log entry that does not fit into a message could never reach the
+/// other managers, and would block all later entries. The other half of the message is left for the entries
+/// that are sent in the same batch.
 const MAX_CHANGE_BYTES: usize = MAX_MESSAGE_SIZE / 2;
 /// The max size of a node's report about itself or about one task, in bytes. Legitimate reports have a few
 /// KiB.
@@ -25,7 +27,8 @@ const MAX_REPORT_BYTES: usize = 256 << 10;
 const MAX_ATTACHMENT_BYTES: usize = 16 << 10;
 /// The max length of a text in a report, in bytes. [`truncate_text`] truncates longer texts.
 const MAX_TEXT_BYTES: usize = 16 << 10;
-/// The max number of local networks in a node's report. Real nodes report at most 200. The search for a free subnet takes quadratic time in this number.
+/// The max number of local networks in a node's report. Real nodes report at most 200. The search for a free
+/// subnet takes quadratic time in this number.
 const MAX_LOCAL_NETWORKS: usize = 1000;
 
 /// Checks the size of a change.
@@ -59,7 +62,8 @@ pub fn check(change: &Change) -> Result<(), Rejection> {
     }
 }
 
-/// Refuses a service that requests more tasks than the managers can hold. The number of nodes is not known here, so a global service counts as one task.
+/// Refuses a service that requests more tasks than the managers can hold. The number of nodes is not known
+/// here, so a global service counts as one task.
 pub fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     let run = cron::job(spec).map_or(1, |job| job.max_concurrent.min(job.total_completions));
     let tasks = run.max(crate::state::replicas_of(spec));

@@ -112,7 +112,8 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         ..Snapshot::default()
     }
     .encode_to_vec();
-    // The tasks make up most of a large state, so they are encoded directly instead of being copied first. The fields stay in the order of their tags.
+    // The tasks make up most of a large state, so they are encoded directly instead of being copied first.
+    // The fields stay in the order of their tags.
     for task in state.tasks.values() {
         prost::encoding::message::encode(TASKS_TAG, &**task, &mut bytes);
     }
@@ -191,7 +192,8 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
     })
 }
 
-/// Deduplicates the specs of tasks that belong to the same version of a service. A snapshot stores a copy in each task.
+/// Deduplicates the specs of tasks that belong to the same version of a service. A snapshot stores a copy in
+/// each task.
 fn share_specs(tasks: &mut [Task]) {
     let mut shared_specs = BTreeMap::new();
     for task in tasks {

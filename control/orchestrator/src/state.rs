@@ -47,7 +47,8 @@ pub struct ClusterState {
     pub responses: ResponseCache,
     pub volume_moves: BTreeMap<String, Arc<VolumeMove>>,
     pub volumes: Table<VolumeRecord>,
-    /// The nodes that have not reported their volumes yet, each with the Raft index at which the scan was requested.
+    /// The nodes that have not reported their volumes yet, each with the Raft index at which the scan was
+    /// requested.
     pub volume_scans: BTreeMap<String, u64>,
     pub backup_repository: Option<Arc<BackupRepository>>,
     pub volume_jobs: BTreeMap<String, Arc<VolumeJob>>,
@@ -208,7 +209,8 @@ pub fn slot_key_of(task: &Task) -> SlotKey<'_> {
     }
 }
 
-/// Whether the task should run, which means that it has not been asked to stop. Its desired state is then at most RUNNING (at most COMPLETE for a job).
+/// Whether the task should run, which means that it has not been asked to stop. Its desired state is then at
+/// most RUNNING (at most COMPLETE for a job).
 pub fn should_run(task: &Task) -> bool {
     task.desired_state <= TaskState::Complete as i32
 }
@@ -256,7 +258,10 @@ pub fn holds_addresses(task: &Task) -> bool {
     !has_ended(task) && (should_run(task) || is_assigned(task))
 }
 
-/// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is absent, `Some(true)` if it is draining, and `Some(false)` otherwise. The tables hold only running tasks on nodes that are not down. A task that was asked to stop before it ran is never added. DNS also has some starting tasks: see [`TaskStatus::resolves_early`].
+/// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is
+/// absent, `Some(true)` if it is draining, and `Some(false)` otherwise. The tables hold only running tasks on
+/// nodes that are not down. A task that was asked to stop before it ran is never added. DNS also has some
+/// starting tasks: see [`TaskStatus::resolves_early`].
 pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
     let runs = observed_state(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
     let draining = !should_run(task) || is_evicted(task);

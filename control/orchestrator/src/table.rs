@@ -19,7 +19,8 @@ pub enum By {
     Network,
     /// The id of the node of a task or an attachment. For a volume, also the nodes that have or had its data.
     Node,
-    /// The node id of a task that is assigned and has not ended. This key skips the old tasks, which are the majority on a node.
+    /// The node id of a task that is assigned and has not ended. This key skips the old tasks, which are the
+    /// majority on a node.
     LiveOn,
     /// The id of a task's service. For a volume, each entry of its `users`.
     Service,
@@ -258,7 +259,8 @@ impl<T: Indexed> Extend<(String, Arc<T>)> for Table<T> {
     }
 }
 
-/// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index is up to date.
+/// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index
+/// is up to date.
 impl<T: PartialEq> PartialEq for Table<T> {
     fn eq(&self, other: &Self) -> bool {
         let is_fresh = |(key, record): (&Key, &Option<Arc<T>>)| {

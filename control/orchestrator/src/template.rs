@@ -5,7 +5,8 @@
 //! The syntax is a subset of Go's text/template. It has what Swarm's users need: fields, variables,
 //! pipelines, `if`, `with`, `range` and Swarm's functions. `define`, `template` and `block` are refused.
 //!
-//! `lex` splits a text into tokens, `parse` builds a tree, and `exec` evaluates the tree. Error texts are the same as in Go, because users search for them.
+//! `lex` splits a text into tokens, `parse` builds a tree, and `exec` evaluates the tree. Error texts are the
+//! same as in Go, because users search for them.
 
 mod exec;
 mod functions;

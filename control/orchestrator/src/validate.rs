@@ -20,7 +20,8 @@ const MIN_NANO_CPUS: i64 = 1_000_000;
 /// The smallest memory limit or reservation, in bytes.
 const MIN_MEMORY: i64 = 4 * 1024 * 1024;
 const MAX_NAME_LEN: usize = 63;
-/// The max number of placement preferences. The scheduler recurses once for each `--placement-pref`, and must not exhaust the leader's stack.
+/// The max number of placement preferences. The scheduler recurses once for each `--placement-pref`, and must
+/// not exhaust the leader's stack.
 const MAX_PREFERENCES: usize = 32;
 
 /// Checks a service or network name. It must match `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$` and have at most 63
@@ -187,7 +188,8 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
-/// Checks update or rollback settings, like swarmkit manager/controlapi/service.go `validateUpdate`. The errors say "update" even for rollback settings.
+/// Checks update or rollback settings, like swarmkit manager/controlapi/service.go `validateUpdate`. The
+/// errors say "update" even for rollback settings.
 fn update(config: &UpdateConfig) -> Result<(), Rejection> {
     if config.delay < 0 {
         return Err(invalid("TaskSpec: update-delay cannot be negative"));

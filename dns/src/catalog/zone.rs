@@ -21,10 +21,12 @@ use hickory_server::zone_handler::{
 use crate::core::lookup::shuffle;
 use crate::zones::{Entry, Names, SERVER};
 
-/// The TTL of all answers, including negative answers. A client may keep connecting to a dead node for this many seconds.
+/// The TTL of all answers, including negative answers. A client may keep connecting to a dead node for this
+/// many seconds.
 pub const TTL_S: u32 = 5;
 
-/// The max number of additional records. Hickory sets TC if the additional section overflows, which would needlessly make the client retry over TCP (RFC 2181, section 9).
+/// The max number of additional records. Hickory sets TC if the additional section overflows, which would
+/// needlessly make the client retry over TCP (RFC 2181, section 9).
 const MAX_ADDITIONALS: usize = 8;
 
 pub struct Zone {

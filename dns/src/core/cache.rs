@@ -1,4 +1,6 @@
-//! Caches responses from upstream name servers, including negative responses. Limits how long a response is cached and how many records it may have. `reply_cache.rs` caches the replies that come from the node's own table.
+//! Caches responses from upstream name servers, including negative responses. Limits how long a response is
+//! cached and how many records it may have. `reply_cache.rs` caches the replies that come from the node's own
+//! table.
 //!
 //! The cache only absorbs repeated queries, such as one name that many containers look up in the same second.
 //! Entries live for seconds.
@@ -57,7 +59,9 @@ impl Cache {
         Some(message)
     }
 
-    /// Caches a response if it is cacheable. If the cache is full of unexpired entries, the new response is dropped. The entries expire within `MAX_AGE` anyway, and a flood of random names must not evict useful entries.
+    /// Caches a response if it is cacheable. If the cache is full of unexpired entries, the new response is
+    /// dropped. The entries expire within `MAX_AGE` anyway, and a flood of random names must not evict useful
+    /// entries.
     pub fn put(&mut self, query: &Query, message: &Message, now: Duration) {
         let Some(age) = cache_duration(message) else {
             return;

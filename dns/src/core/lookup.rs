@@ -1,4 +1,6 @@
-//! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which names are forwarded to other servers. `agent/network/src/core/dns_records.rs` decides which names exist and which containers may query other servers.
+//! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which
+//! names are forwarded to other servers. `agent/network/src/core/dns_records.rs` decides which names exist
+//! and which containers may query other servers.
 //!
 //! The look-up follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the whole
 //! name in each of the client's networks, in order. It then splits the name into `name.network` at each dot,
@@ -8,7 +10,8 @@ use std::net::IpAddr;
 
 use crate::table::{Client, Table, Zone};
 
-/// The TTL of answers from the table, in seconds. It is short, because a client that caches longer keeps connecting to a task that has stopped.
+/// The TTL of answers from the table, in seconds. It is short, because a client that caches longer keeps
+/// connecting to a task that has stopped.
 pub const TTL_S: u32 = 2;
 
 /// The queried record type, reduced to the cases that the table distinguishes.
@@ -20,7 +23,8 @@ pub enum QueryKind {
     Any,
     /// As in Swarm, a known name has no MX record. Mail for that name then goes to the container.
     Mx,
-    /// A type that the table never holds, such as TXT or SOA. Such a query is forwarded even if the table has the name, because the name may also exist in public DNS.
+    /// A type that the table never holds, such as TXT or SOA. Such a query is forwarded even if the table has
+    /// the name, because the name may also exist in public DNS.
     Other,
 }
 
@@ -54,7 +58,8 @@ pub fn lookup(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> L
     let Some(client) = table.clients.get(&client.to_canonical()) else {
         return LookupResult::Refused;
     };
-    // A container's own DNS server is queried from inside the container, so forwarding to it gives the container no extra access.
+    // A container's own DNS server is queried from inside the container, so forwarding to it gives the
+    // container no extra access.
     let may_forward = !client.internal_only || client.resolver.is_some();
     let found = match query {
         TableQuery::Name {
@@ -137,7 +142,8 @@ fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<Looku
     })
 }
 
-/// Shuffles the addresses (Fisher-Yates). A rotation would not be enough, because the address after a dead one would get all of the dead address's clients.
+/// Shuffles the addresses (Fisher-Yates). A rotation would not be enough, because the address after a dead
+/// one would get all of the dead address's clients.
 pub fn shuffle(addresses: &mut [IpAddr], seed: u64) {
     let mut state = seed;
     for last in (1..addresses.len()).rev() {

@@ -85,7 +85,9 @@ pub(crate) fn edns() -> Edns {
     edns
 }
 
-/// Returns an empty reply with the TC bit, which makes the client retry over TCP. The reply is never longer than the query. Returns `None` if the query would fail over TCP too. Also returns `None` if the query's name is compressed, because the reply would then be longer.
+/// Returns an empty reply with the TC bit, which makes the client retry over TCP. The reply is never longer
+/// than the query. Returns `None` if the query would fail over TCP too. Also returns `None` if the query's
+/// name is compressed, because the reply would then be longer.
 pub fn truncated_reply(bytes: &[u8]) -> Option<Vec<u8>> {
     let request = parse_query(bytes, Transport::Udp, false).ok()?;
     let mut message = request.response(ResponseCode::NoError);

@@ -1,4 +1,6 @@
-//! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858). Limits the number of connections, and reports ports that are in use. `catalog.rs` builds the responses, and `core/quota.rs` limits their rate.
+//! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858).
+//! Limits the number of connections, and reports ports that are in use. `catalog.rs` builds the responses,
+//! and `core/quota.rs` limits their rate.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -251,7 +253,8 @@ impl Responder {
             Verdict::Truncate => truncated_reply(query)?,
             Verdict::Ignore => return None,
         };
-        // Send no FORMERR to a server port. After one forged datagram, this server and a server of another protocol would otherwise send each other errors forever.
+        // Send no FORMERR to a server port. After one forged datagram, this server and a server of another
+        // protocol would otherwise send each other errors forever.
         let may_loop = client.port() < FIRST_CLIENT_PORT && is_format_error(&reply);
         (!may_loop).then_some(reply)
     }

@@ -28,9 +28,11 @@ use crate::table::ContainerResolver;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout per server in each round. Every server is queried once per round.
 const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(2000)];
-/// Timeout for a container's own DNS server. That server may first have to wait for one of its upstreams to time out (4 s for Docker's resolver).
+/// Timeout for a container's own DNS server. That server may first have to wait for one of its upstreams to
+/// time out (4 s for Docker's resolver).
 const CONTAINER_RESOLVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limits for pending upstream queries. The grace period is one round, because a query without a response by then will probably never get one.
+/// Limits for pending upstream queries. The grace period is one round, because a query without a response by
+/// then will probably never get one.
 pub const PENDING_LIMITS: Limits = Limits {
     max_total: 512,
     max_per_client: 64,

@@ -32,7 +32,8 @@ pub struct FlowKey {
     pub server_port_be: u16,
 }
 
-/// A state bit. In `forward`, the client has finished the handshake or sent a datagram. In `reverse`, the task has responded.
+/// A state bit. In `forward`, the client has finished the handshake or sent a datagram. In `reverse`, the
+/// task has responded.
 pub const SEEN: u8 = 1;
 /// `forward`/`reverse` bit: this side has sent a FIN.
 pub const FIN: u8 = 2;
@@ -67,7 +68,8 @@ pub struct FlowValue {
     pub task: Address,
     pub dialed_port_be: u16,
     pub task_port_be: u16,
-    /// The state bits of the client's direction. Each direction has its own byte, so that two CPUs do not overwrite each other's bits.
+    /// The state bits of the client's direction. Each direction has its own byte, so that two CPUs do not
+    /// overwrite each other's bits.
     pub forward: u8,
     pub reverse: u8,
     pub origin: u8,
@@ -80,7 +82,9 @@ pub struct FlowValue {
     /// The client's real port if the key has a SNAT port; otherwise 0.
     pub client_port_be: u16,
     pub pad: u16,
-    /// A TCP sequence number. During the handshake, this is the number that the client must acknowledge. Afterwards, it approximates the client's next sequence number. Once the task has sent a FIN, it is the sequence number of that segment.
+    /// A TCP sequence number. During the handshake, this is the number that the client must acknowledge.
+    /// Afterwards, it approximates the client's next sequence number. Once the task has sent a FIN, it is the
+    /// sequence number of that segment.
     pub sequence: u32,
 }
 

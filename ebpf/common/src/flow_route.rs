@@ -7,7 +7,8 @@ use crate::{Address, PUBLISHED_V6, PublishedKey};
 /// EtherType of announcements (IEEE 802, local experimental 2). The MAC addresses hold a
 /// [`crate::MeshHeader`] whose `node` is the receiver. The payload is a list of [`Announcement`]s.
 pub const ETHERTYPE_ROUTES: u16 = 0x88b6;
-/// The max number of announcements in one frame. The frame fits into an encrypted tunnel over a link with an MTU of 1,280.
+/// The max number of announcements in one frame. The frame fits into an encrypted tunnel over a link with an
+/// MTU of 1,280.
 pub const MAX_ANNOUNCEMENTS: usize = 16;
 
 /// The key of `ROUTES`: a flow's tuple as it appears in the client's packets.

@@ -116,7 +116,8 @@ impl Ranking {
         column_of(&self.columns, column).map_or(0, |column| column.node)
     }
 
-    /// Returns the version, at most `version`, in which this task record may have made a node leave the row. Returns 0 if there is no such version. `self` must be the complete ranking at `version`.
+    /// Returns the version, at most `version`, in which this task record may have made a node leave the row.
+    /// Returns 0 if there is no such version. `self` must be the complete ranking at `version`.
     ///
     /// A node leaves a row when its own task is retired, or when a new task pushes it out of a full row.
     #[inline(always)]

@@ -1,4 +1,5 @@
-//! Map entries for traffic that is not between two endpoints. This is traffic between a container and its host, and traffic through a container that acts as a router.
+//! Map entries for traffic that is not between two endpoints. This is traffic between a container and its
+//! host, and traffic through a container that acts as a router.
 
 /// `HOST_ALIASES`: an endpoint's address in the subnet of `docker_gwbridge`. The entry is stored under both
 /// addresses.

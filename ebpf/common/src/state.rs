@@ -118,7 +118,8 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
         flow.sequence = segment.sequence.wrapping_add(1);
         return;
     }
-    // A task sends data only after it has accepted the client's handshake, for example through an earlier SYN cookie.
+    // A task sends data only after it has accepted the client's handshake, for example through an earlier SYN
+    // cookie.
     if !is_established(flow) && !segment.has_data && closes(segment) == 0 {
         return;
     }
@@ -212,11 +213,13 @@ pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
     let either = value.forward | value.reverse;
     match protocol {
         TCP if either & RST != 0 => 10,
-        // This timeout covers the task's TIME_WAIT. Meanwhile, a colliding flow of the client gets a SNAT port.
+        // This timeout covers the task's TIME_WAIT. Meanwhile, a colliding flow of the client gets a SNAT
+        // port.
         TCP if is_closed(value) => 60,
         TCP if !is_established(value) => 30,
         TCP if either & FIN != 0 => 300,
-        // A task does not respond to a reset outside of its window, so the flow must outlive the two hours of TCP's keepalive.
+        // A task does not respond to a reset outside of its window, so the flow must outlive the two hours of
+        // TCP's keepalive.
         TCP if either & UNVERIFIED_RST != 0 => 3 * 3600,
         TCP => 24 * 3600,
         _ if value.reverse & SEEN != 0 => 120,

@@ -77,7 +77,8 @@ pub struct InterfaceValue {
     pub vip: Address,
     /// A copy of the `NETWORKS` entry for `network`.
     pub network_config: NetworkValue,
-    /// The VNI of the address `ingress`, at which the container receives mesh flows. Both fields are zero if the container has no such address.
+    /// The VNI of the address `ingress`, at which the container receives mesh flows. Both fields are zero if
+    /// the container has no such address.
     pub ingress_network: u32,
     /// The last four bytes of the container's MAC address on this interface. See [`crate::mac_with_tail`].
     pub mac_tail: u32,
@@ -214,7 +215,8 @@ pub struct HolderValue {
     pub node: u32,
     /// The time of the last update, in seconds of CLOCK_MONOTONIC. See [`HOLDER_TTL_S`].
     pub updated_s: u32,
-    /// The end of this node's lease, in nanoseconds of CLOCK_MONOTONIC. 0 if this node is not the active node.
+    /// The end of this node's lease, in nanoseconds of CLOCK_MONOTONIC. 0 if this node is not the active
+    /// node.
     pub until_ns: u64,
 }
 
@@ -254,7 +256,8 @@ pub struct PublishedKey {
 #[repr(C)]
 pub struct PublishedValue {
     pub seed: u64,
-    /// The index of the port's first row in `ROWS`, or [`NO_ROWS`]. The table is swapped atomically, so a packet sees either the old table or the new one.
+    /// The index of the port's first row in `ROWS`, or [`NO_ROWS`]. The table is swapped atomically, so a
+    /// packet sees either the old table or the new one.
     pub rows_base: u32,
     pub rows_mask: u32,
     /// The index of the port's first task in `TASKS`.
@@ -303,13 +306,15 @@ pub const fn is_recent(version: u32, now_s: u32) -> bool {
 pub mod published {
     /// Replies leave from the task's node.
     pub const DSR: u32 = 1;
-    /// The node's Docker Engine publishes the port. The programs only check who may connect, and leave the rest to the node's stack.
+    /// The node's Docker Engine publishes the port. The programs only check who may connect, and leave the
+    /// rest to the node's stack.
     pub const HOST: u32 = 2;
     /// The client's address alone chooses the row, so all connections of one client reach one task.
     pub const BY_CLIENT: u32 = 4;
     /// Set by the loader after [`BY_CLIENT`] has changed: open connections may have begun in another row.
     pub const AFFINITY_CHANGED: u32 = 8;
-    /// The service still runs in Docker Swarm. Packets to the node's own addresses go to the node's firewall, which forwards them.
+    /// The service still runs in Docker Swarm. Packets to the node's own addresses go to the node's firewall,
+    /// which forwards them.
     pub const PASSED: u32 = 16;
     /// The port may have had [`PASSED`] earlier. TCP connections from that time still go to the firewall.
     pub const WAS_PASSED: u32 = 32;
@@ -373,7 +378,8 @@ pub const MAX_ROWS: u32 = 1 << 19;
 /// The capacity of `TASKS` (10 MiB). It fits a full ingress network (/16) in both address families twice,
 /// because a new list is written beside the old one.
 pub const MAX_TASKS: u32 = 1 << 18;
-/// The capacity of `PUBLISHED`. The managers accept 40,000 ports (`control/orchestrator/src/network/ports.rs`), and each has up to two entries.
+/// The capacity of `PUBLISHED`. The managers accept 40,000 ports
+/// (`control/orchestrator/src/network/ports.rs`), and each has up to two entries.
 pub const MAX_PUBLISHED: u32 = 1 << 17;
 /// The max number of entries in `PUBLISHED` for ports with [`published::HOST`].
 pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;

@@ -6,7 +6,8 @@ pub const UPLINK_RAW_IP: u16 = 1;
 pub const UPLINK_BRIDGE: u16 = 2;
 /// The interface is a port of a bridge. Its program handles only IP packets for the bridge's MAC address.
 pub const UPLINK_BRIDGE_PORT: u16 = 4;
-/// Other nodes are not expected on this interface, so packets with their source addresses get no special trust.
+/// Other nodes are not expected on this interface, so packets with their source addresses get no special
+/// trust.
 pub const UPLINK_SECONDARY: u16 = 8;
 /// A default route leads out of this interface.
 pub const UPLINK_DEFAULT_ROUTE: u16 = 16;

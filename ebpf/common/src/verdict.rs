@@ -3,9 +3,11 @@
 
 /// A value of `cb[0]`: the packet was passed to the node's stack.
 pub const VERDICT_PASS: u32 = 1;
-/// A value of `cb[0]`: the packet was redirected. `cb[1]` says how, `cb[2]` is the interface, `cb[3]` is the VNI, and `cb[4]` is the outer IPv4 address (host order).
+/// A value of `cb[0]`: the packet was redirected. `cb[1]` says how, `cb[2]` is the interface, `cb[3]` is the
+/// VNI, and `cb[4]` is the outer IPv4 address (host order).
 pub const VERDICT_REDIRECT: u32 = 2;
-/// A value of `cb[0]`: the packet was dropped. `cb[1]` is the [`crate::DropReason`]. If a reply (RST, ICMP error) was sent, `cb[2]` is the reply's interface.
+/// A value of `cb[0]`: the packet was dropped. `cb[1]` is the [`crate::DropReason`]. If a reply (RST, ICMP
+/// error) was sent, `cb[2]` is the reply's interface.
 pub const VERDICT_DROP: u32 = 3;
 
 /// A value of `cb[1]`: the packet went into the peer of the interface's veth.
@@ -19,5 +21,6 @@ pub const REDIRECT_TUNNEL: u32 = 4;
 
 /// Slots of the counter map: received, passed, redirected, dropped.
 pub const COUNTER_SLOTS: u32 = 4;
-/// The number of slots in the drop map. There are more slots than reasons, so that a new reason needs no new map.
+/// The number of slots in the drop map. There are more slots than reasons, so that a new reason needs no new
+/// map.
 pub const DROP_SLOTS: u32 = 64;

@@ -1,4 +1,8 @@
-//! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and read its counters. `attachments` attaches and upgrades the programs, `publish` writes published ports, and `flows` counts and expires flows. `liveness` records dead nodes and the active nodes of floating IPs. `sockets` serves local processes, and `watch` samples packets for `skep flows`. `routes` announces displaced flows.
+//! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and
+//! read its counters. `attachments` attaches and upgrades the programs, `publish` writes published ports, and
+//! `flows` counts and expires flows. `liveness` records dead nodes and the active nodes of floating IPs.
+//! `sockets` serves local processes, and `watch` samples packets for `skep flows`. `routes` announces
+//! displaced flows.
 
 mod attachments;
 mod flows;
@@ -119,7 +123,9 @@ impl fmt::Debug for Datapath {
 }
 
 impl Datapath {
-    /// Loads the programs, or takes over the programs and maps that an earlier agent pinned. Maps are left unchanged. Programs of the same build and constants are left unchanged too. Other programs are replaced in place.
+    /// Loads the programs, or takes over the programs and maps that an earlier agent pinned. Maps are left
+    /// unchanged. Programs of the same build and constants are left unchanged too. Other programs are
+    /// replaced in place.
     ///
     /// # Errors
     /// See [`DatapathError`]. Programs that are already pinned keep forwarding.
@@ -319,7 +325,8 @@ fn need_ipv6(tables: &Tables) -> bool {
         || networks.any(|network| network.subnet.addr().is_ipv6())
 }
 
-/// Reads the MAC addresses of the interfaces of floating IPs. The addresses are not cached, because the MAC address of a bond or bridge can change.
+/// Reads the MAC addresses of the interfaces of floating IPs. The addresses are not cached, because the MAC
+/// address of a bond or bridge can change.
 fn macs(tables: &Tables, report: &mut SyncReport) -> BTreeMap<u32, [u8; 6]> {
     let interfaces: BTreeSet<u32> = tables.ingress.iter().map(|entry| entry.ifindex).collect();
     let mut macs = BTreeMap::new();

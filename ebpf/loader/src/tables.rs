@@ -67,7 +67,8 @@ pub struct Tables {
     pub ingress: Vec<IngressEntry>,
     /// Whether the routing mesh uses the encrypted tunnel.
     pub mesh_encrypted: bool,
-    /// The TCP port of the node's metrics on the resolver's address. On that address, containers can reach only this port and DNS.
+    /// The TCP port of the node's metrics on the resolver's address. On that address, containers can reach
+    /// only this port and DNS.
     pub metrics_port: Option<u16>,
     pub gwbridge: Option<GwbridgeEntry>,
     pub routers: Vec<RouterEntry>,
@@ -97,7 +98,8 @@ pub struct RouterEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IngressEntry {
     pub address: IpAddr,
-    /// The interface on which this node answers ARP while it is the address's active node. 0 if the node cannot become active.
+    /// The interface on which this node answers ARP while it is the address's active node. 0 if the node
+    /// cannot become active.
     pub ifindex: u32,
     /// Whether the address serves only the ports that are published on it explicitly.
     pub dedicated: bool,
@@ -188,11 +190,13 @@ pub struct LocalEndpoint {
 pub struct ServiceEntry {
     pub vni: u32,
     pub vip: IpAddr,
-    /// The addresses of the service's running tasks in that network. If the list is empty, clients are refused at once.
+    /// The addresses of the service's running tasks in that network. If the list is empty, clients are
+    /// refused at once.
     pub backends: Vec<IpAddr>,
 }
 
-/// A port that is published on every node. A service may have thousands of ports. They must be adjacent in [`Tables`] to share their task list.
+/// A port that is published on every node. A service may have thousands of ports. They must be adjacent in
+/// [`Tables`] to share their task list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishedEntry {
     pub protocol: Protocol,
@@ -211,7 +215,8 @@ pub struct PublishedEntry {
     /// The port's dedicated floating IP. `None` means the node's addresses and all floating IPs that
     /// are not dedicated.
     pub floating_ip: Option<IpAddr>,
-    /// The networks of the clients that may connect from outside. If the list is empty, everybody may connect.
+    /// The networks of the clients that may connect from outside. If the list is empty, everybody may
+    /// connect.
     pub allowed: Arc<[IpNet]>,
     /// The tasks behind the port. If the list is empty, clients are refused at once.
     pub tasks: Arc<[PublishedTask]>,
@@ -260,7 +265,8 @@ pub struct SyncReport {
     pub attached: Vec<u32>,
     /// Interfaces a program was detached from.
     pub detached: Vec<u32>,
-    /// The interfaces to which a program could not be attached, with the reason. Typically, the veth is already gone. The next sync retries.
+    /// The interfaces to which a program could not be attached, with the reason. Typically, the veth is
+    /// already gone. The next sync retries.
     pub failed: Vec<(u32, String)>,
     /// Ports that could not be published as requested, with the reason.
     pub refused: Vec<(u16, String)>,

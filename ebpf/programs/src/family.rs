@@ -56,7 +56,8 @@ pub trait Ip: Copy + Default + PartialEq {
     /// Multicast or broadcast.
     fn is_multicast(self) -> bool;
 
-    /// Reads the headers of a frame up to the transport header. Returns `None` if they are malformed or truncated.
+    /// Reads the headers of a frame up to the transport header. Returns `None` if they are malformed or
+    /// truncated.
     fn read<P: Packet>(packet: &P, headers: &mut Headers<Self>) -> Option<()>;
     fn is_error(icmp_type: u8) -> bool;
     /// Parses the IP header that an ICMP error quotes, and stores its reversed addresses in `response`.

@@ -1,7 +1,10 @@
 //! Detects the start and end of a SYN flood. During a flood, `bin/datapath/flood.rs` drops each client's
 //! first SYN.
 //!
-//! An attacker sends each SYN only once, with a spoofed source address. A real client that gets no response retransmits its SYN after a second (RFC 6298, 2.1). That second SYN is admitted. The check costs one table look-up, whereas a task's response costs the node twenty times as much. After a client has completed a handshake, its SYNs are admitted immediately for a while. This helps clients such as load balancers.
+//! An attacker sends each SYN only once, with a spoofed source address. A real client that gets no response
+//! retransmits its SYN after a second (RFC 6298, 2.1). That second SYN is admitted. The check costs one table
+//! look-up, whereas a task's response costs the node twenty times as much. After a client has completed a
+//! handshake, its SYNs are admitted immediately for a while. This helps clients such as load balancers.
 //!
 //! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a quota:
 //! [`UdpQuota`].

@@ -18,7 +18,8 @@ use self::node::task_in;
 pub use self::node::{Action, Health, Node, Packet, State};
 use self::search::phase;
 
-/// The max number of hops before a packet returns to its entry node. One hop leads to the row's first node, one to the first node according to a newer table, and one follows a flow route.
+/// The max number of hops before a packet returns to its entry node. One hop leads to the row's first node,
+/// one to the first node according to a newer table, and one follows a flow route.
 pub const MAX_HOPS: u8 = 3;
 /// How often the entry node may choose itself for one packet: in the phases `FIRST`, `ENTRY`, `OPEN` and
 /// `DELEGATE`.
@@ -132,7 +133,8 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     let is_new = match node.packet() {
         Packet::Syn => is_first || phase >= phase::OPEN,
         Packet::Datagram => is_conclusive || phase >= phase::OPEN,
-        // Only entry nodes know whether they have been avoiding a node. So a miss is final only if another entry node reported the port as settled.
+        // Only entry nodes know whether they have been avoiding a node. So a miss is final only if another
+        // entry node reported the port as settled.
         Packet::Other if is_conclusive && !node.is_entry() => return Action::Refuse,
         Packet::Other => false,
     };

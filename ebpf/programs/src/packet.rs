@@ -10,7 +10,8 @@ pub const L3: usize = 14;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AccessError;
 
-/// Access to a packet through helper calls. After an error, the packet may be partly rewritten and must be dropped.
+/// Access to a packet through helper calls. After an error, the packet may be partly rewritten and must be
+/// dropped.
 pub trait Packet {
     /// Reads `N` bytes.
     fn load<const N: usize>(&self, offset: usize) -> Result<[u8; N], AccessError>;
@@ -30,7 +31,8 @@ pub trait Packet {
     fn load_ipv6_address(&self, offset: usize, to: &mut Address) -> Result<(), AccessError>;
     /// Writes an IPv6 address without updating checksums.
     fn store_ipv6_address(&mut self, offset: usize, address: &Address) -> Result<(), AccessError>;
-    /// Updates a TCP/UDP/ICMPv6 checksum for a changed address in the packet's IPv6 header. [`Packet::replace_ipv6_address`] writes the address itself.
+    /// Updates a TCP/UDP/ICMPv6 checksum for a changed address in the packet's IPv6 header.
+    /// [`Packet::replace_ipv6_address`] writes the address itself.
     fn replace_l4_ipv6_address(
         &mut self,
         field: usize,

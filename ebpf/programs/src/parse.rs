@@ -74,7 +74,8 @@ fn transport<A: Ip, P: Packet>(packet: &P, headers: &mut Headers<A>) -> Option<(
     Some(())
 }
 
-/// Parses the packet that an ICMP error quotes. If that packet has no ports, the error is treated as an ordinary ICMP packet and matches no flow.
+/// Parses the packet that an ICMP error quotes. If that packet has no ports, the error is treated as an
+/// ordinary ICMP packet and matches no flow.
 #[inline(always)]
 fn embedded<A: Ip, P: Packet>(packet: &P, headers: &mut Headers<A>) -> Option<()> {
     let start = headers.l4 as usize + 8;

@@ -1,4 +1,6 @@
-//! Builds the bytes of responses: TCP resets, ARP replies, and the checksum of ICMP errors. `bin/datapath/reply.rs` decides which refused packets get a response, and sends it. `family/ipv4.rs` and `family/ipv6.rs` choose the type and code of ICMP errors.
+//! Builds the bytes of responses: TCP resets, ARP replies, and the checksum of ICMP errors.
+//! `bin/datapath/reply.rs` decides which refused packets get a response, and sends it. `family/ipv4.rs` and
+//! `family/ipv6.rs` choose the type and code of ICMP errors.
 
 use crate::checksum::{finish, pseudo, sum};
 use crate::family::{IcmpError, Ip};
@@ -54,7 +56,8 @@ pub fn reset<A: Ip>(refused: &Tuple<A>, middle: &[u8; 12], payload: u16) -> Rese
         20,
     )));
     [tcp[16], tcp[17]] = (half as u16).to_be_bytes();
-    // The kernel sets the field to !(!field + remainder), which must equal !(half + header). In ones' complement, !x is -x.
+    // The kernel sets the field to !(!field + remainder), which must equal !(half + header). In ones'
+    // complement, !x is -x.
     Reset {
         tcp,
         remainder: half + half + header,

@@ -60,7 +60,9 @@ fn checksum_field<A: Ip>(headers: &Headers<A>) -> Option<usize> {
     }
 }
 
-/// Translates an ICMP error. The quoted packet has the opposite direction, so its source is the flow's destination. Its transport checksum is not updated, because it may be truncated and receivers do not check it.
+/// Translates an ICMP error. The quoted packet has the opposite direction, so its source is the flow's
+/// destination. Its transport checksum is not updated, because it may be truncated and receivers do not check
+/// it.
 #[inline(always)]
 fn translate_error<A: Ip, P: Packet>(
     packet: &mut P,

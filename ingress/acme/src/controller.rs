@@ -38,7 +38,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often an order is polled while it waits for the server or a gateway.
 const ORDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The extra delay after all nodes have a challenge response. It is needed because their gateways receive the response slightly later.
+/// The extra delay after all nodes have a challenge response. It is needed because their gateways receive the
+/// response slightly later.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// How long a server is not contacted after it has failed.
 const SERVER_BACKOFF: Duration = Duration::from_secs(60);
@@ -397,7 +398,8 @@ impl Controller {
         Ok(self.acme.insert(acme))
     }
 
-    /// Records an order's error. If the server refused the order, the order fails. Otherwise, it is retried later.
+    /// Records an order's error. If the server refused the order, the order fails. Otherwise, it is retried
+    /// later.
     async fn record_failure(
         &mut self,
         context: &PassContext,

@@ -3,12 +3,12 @@
 //! tracks ended tasks, and `core/message.rs` defines the packets.
 
 pub mod detector;
-pub mod held;
 pub mod hosts;
 pub mod keys;
 pub mod lease;
+pub mod lease_status;
 pub mod message;
 pub mod node;
 pub mod path_fault;
-pub mod watched;
+pub mod probe_spec;
 pub mod withdrawn;

@@ -2,7 +2,10 @@
 //! floating IP. `core/detector/timeout.rs` decides how soon a dead node is noticed, and
 //! `core/lease/owner.rs` decides who gets an address and when.
 //!
-//! The probes detect a dead node quickly, and the managers detect it slowly. The probes never move tasks. When several peers stop receiving from a node, it is *marked* as dead, and look-ups skip its tasks until it responds again. Each node keeps its own marks, in memory only. Leases on addresses need no manager either. The managers only configure which nodes may hold an address and which nodes vote.
+//! The probes detect a dead node quickly, and the managers detect it slowly. The probes never move tasks.
+//! When several peers stop receiving from a node, it is *marked* as dead, and look-ups skip its tasks until
+//! it responds again. Each node keeps its own marks, in memory only. Leases on addresses need no manager
+//! either. The managers only configure which nodes may hold an address and which nodes vote.
 //!
 //! - [`core::message`] encodes a datagram, and signs it with the swarm's key ([`core::keys`]).
 //! - [`core::detector`] decides which nodes are alive.
@@ -20,9 +23,9 @@ pub mod io;
 #[cfg(test)]
 mod simulation;
 
-pub use self::core::held::{LeaseStatus, Reason};
 pub use self::core::keys::Keys;
+pub use self::core::lease_status::{LeaseStatus, Reason};
 pub use self::core::path_fault::{PathFault, Silence};
-pub use self::core::watched::{Lease, Peer, ProbeSpec};
+pub use self::core::probe_spec::{Lease, Peer, ProbeSpec};
 pub use io::sink::Sink;
 pub use io::socket::{DEFAULT_PORT, Probe, ProbeConfig, ProbeError, start};

@@ -3,10 +3,14 @@
 //!   load balancer's header.
 //! - [`rule`] handles routing rules such as ``Host(`a.example.com`)``, and [`pattern`] handles regular
 //!   expressions in Go's syntax.
-//! - [`known_labels`] lists the known labels, [`labels`] parses them, and [`problem`] describes mistakes in them.
-//! - [`middlewares`] implements passwords, redirects, headers and limits. [`chain`] runs a router's middlewares.
-//! - [`framing`] refuses ambiguous requests. [`request_target`] percent-encodes request targets. [`forwarding`] sets the forwarding headers.
-//! - [`balance`] chooses a task. [`compression`] chooses the responses to compress. [`eviction`] chooses what a full gateway evicts.
+//! - [`known_labels`] lists the known labels, [`labels`] parses them, and [`problem`] describes mistakes in
+//!   them.
+//! - [`middlewares`] implements passwords, redirects, headers and limits. [`chain`] runs a router's
+//!   middlewares.
+//! - [`framing`] refuses ambiguous requests. [`request_target`] percent-encodes request targets.
+//!   [`forwarding`] sets the forwarding headers.
+//! - [`balance`] chooses a task. [`compression`] chooses the responses to compress. [`eviction`] chooses what
+//!   a full gateway evicts.
 //! - [`settings`] reads the labels `skep.gateway.*`. [`table`] finds the router for a request.
 //! - [`meter`] counts requests, and [`report`] describes the routes for users.
 

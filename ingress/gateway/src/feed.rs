@@ -1,4 +1,6 @@
-//! The messages between a node's agent and its gateway. The agent sends the *feed*: routed services, their tasks, certificates and settings. It sends the complete feed again whenever something changes. The gateway replies with a [`GatewayMessage`].
+//! The messages between a node's agent and its gateway. The agent sends the *feed*: routed services, their
+//! tasks, certificates and settings. It sends the complete feed again whenever something changes. The gateway
+//! replies with a [`GatewayMessage`].
 //!
 //! After an upgrade, the new agent still talks to old gateway processes. So fields may be added, but never
 //! changed or removed.

@@ -1,4 +1,6 @@
-//! `skep backup`: writes the swarm's state to an encrypted file, shows the key, and removes old backups from a directory. `control/orchestrator/src/backup.rs` defines the file's contents, and `restore.rs` restores a backup.
+//! `skep backup`: writes the swarm's state to an encrypted file, shows the key, and removes old backups from
+//! a directory. `control/orchestrator/src/backup.rs` defines the file's contents, and `restore.rs` restores a
+//! backup.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -45,7 +47,8 @@ fn parse_destination(text: &str) -> Result<PathBuf, String> {
 /// This node is not a manager, the swarm has no leader, or the file cannot be written. Older backups are then
 /// left untouched.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    // With `--keep`, do not create a key. Nobody reads the output of a nightly backup, so the new key would go unseen and the backups would be useless.
+    // With `--keep`, do not create a key. Nobody reads the output of a nightly backup, so the new key would
+    // go unseen and the backups would be useless.
     let create = options.keep.is_none();
     let KeyResponse { key, is_new } = skep_client::post("/skep/backup/key", &KeyRequest { create }).await?;
     let Some(destination) = options.file else {

@@ -1,4 +1,5 @@
-//! Defines the options of `skep cron ls`, `run`, `history`, `on` and `off`, and prints their tables. Schedules are stored as service labels, which `control/orchestrator/src/cron.rs` interprets.
+//! Defines the options of `skep cron ls`, `run`, `history`, `on` and `off`, and prints their tables.
+//! Schedules are stored as service labels, which `control/orchestrator/src/cron.rs` interprets.
 
 use clap::Subcommand;
 use skep_client::escape;

@@ -17,7 +17,8 @@ use skep_model::api::ingress::{
 use super::ingress::IPV6_ENDPOINT;
 use super::tables;
 
-/// How long the target node may take to become active for the floating IP. The node must first have been seen alive for a few seconds.
+/// How long the target node may take to become active for the floating IP. The node must first have been seen
+/// alive for a few seconds.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a cloud provider may take to reassign the floating IP after the node has become active.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -166,7 +167,8 @@ async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()
     Ok(())
 }
 
-/// Waits until the cloud provider has moved the floating IP. The previous active node carries the traffic until then, so it must not be shut down earlier.
+/// Waits until the cloud provider has moved the floating IP. The previous active node carries the traffic
+/// until then, so it must not be shut down earlier.
 async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
     loop {

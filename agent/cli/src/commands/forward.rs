@@ -16,7 +16,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// The max number of connections that are being opened concurrently. The leader queues 16 messages per node, and each connect uses one of them.
+/// The max number of connections that are being opened concurrently. The leader queues 16 messages per node,
+/// and each connect uses one of them.
 const MAX_CONCURRENT_CONNECTS: usize = 6;
 /// Limits the open connections per port. Each uses two of the usual 1024 file descriptors. A client never
 /// evicts its own connections, because they may be a database pool.

@@ -31,7 +31,8 @@ pub struct Options {
 }
 
 /// # Errors
-/// Fails if the file or the key is invalid, or if the agent rejects the request. Nothing is restored in that case.
+/// Fails if the file or the key is invalid, or if the agent rejects the request. Nothing is restored in that
+/// case.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let name = options.file.display().to_string();
     let file = std::fs::read(&options.file).with_context(|| format!("read {name}"))?;

@@ -26,7 +26,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of names that are looked up.
 const MAX_LOOKUPS: usize = 50;
 
-/// Returns a resolver that looks up the certificate at each handshake. Renewed certificates are therefore used immediately, and no background task is needed.
+/// Returns a resolver that looks up the certificate at each handshake. Renewed certificates are therefore
+/// used immediately, and no background task is needed.
 pub fn resolver(states: watch::Receiver<Arc<ClusterState>>, clock: Clock) -> CertificateLookup {
     let cache = Mutex::new(ParseCache::new());
     Arc::new(move |name| {

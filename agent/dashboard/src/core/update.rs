@@ -1,4 +1,7 @@
-//! Limits how the dashboard may change a service. The page may set the number of tasks, set the image's tag or digest, and force an update. The page sends the whole spec, but the server rejects changes to any other field. A link with write access therefore cannot add a mount or switch to another image, which would expose the hosts or the service's secrets.
+//! Limits how the dashboard may change a service. The page may set the number of tasks, set the image's tag
+//! or digest, and force an update. The page sends the whole spec, but the server rejects changes to any other
+//! field. A link with write access therefore cannot add a mount or switch to another image, which would
+//! expose the hosts or the service's secrets.
 
 use serde_json::Value;
 

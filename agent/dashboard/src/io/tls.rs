@@ -50,7 +50,9 @@ impl ResolvesServerCert for CertResolver {
     }
 }
 
-/// Builds the TLS config. `pem` contains the default certificate chain, followed by its key. The default is used for names that `lookup` has no certificate for. HTTP/2 is offered because browsers open only a few HTTP/1 connections per host, and streaming responses would use them all.
+/// Builds the TLS config. `pem` contains the default certificate chain, followed by its key. The default is
+/// used for names that `lookup` has no certificate for. HTTP/2 is offered because browsers open only a few
+/// HTTP/1 connections per host, and streaming responses would use them all.
 pub fn config(pem: &str, lookup: CertificateLookup) -> Result<Arc<ServerConfig>, CertificateError> {
     let fallback = Arc::new(parse_pem(pem)?);
     let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));

@@ -1,4 +1,5 @@
-//! Limits the number and lifetime of connections to the dashboard. A connection without a valid token is closed after a few seconds, and can never evict an authenticated connection.
+//! Limits the number and lifetime of connections to the dashboard. A connection without a valid token is
+//! closed after a few seconds, and can never evict an authenticated connection.
 
 use std::net::IpAddr;
 use std::sync::Arc;

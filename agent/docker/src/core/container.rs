@@ -29,6 +29,7 @@ pub struct Container {
     pub health: Health,
     /// See `Task::is_data_elsewhere`.
     pub is_data_elsewhere: bool,
-    /// The port numbers of all host-mode ports, in order. Empty unless the node chose at least one of them dynamically.
+    /// The port numbers of all host-mode ports, in order. Empty unless the node chose at least one of them
+    /// dynamically.
     pub dynamic_ports: Vec<u32>,
 }

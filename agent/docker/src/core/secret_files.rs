@@ -118,7 +118,8 @@ fn parse_owner(kind: &'static str, name: &str, owner: &str) -> Result<u32, Secre
     })
 }
 
-/// Returns the file's path in the container (moby daemon/container/container_unix.go `getSecretTargetPath`, `getConfigTargetPath`).
+/// Returns the file's path in the container (moby daemon/container/container_unix.go `getSecretTargetPath`,
+/// `getConfigTargetPath`).
 fn target_path(kind: PayloadKind, file: &FileTarget) -> String {
     match kind {
         _ if file.name.starts_with('/') => file.name.clone(),

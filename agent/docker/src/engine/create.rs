@@ -116,7 +116,8 @@ fn health_config(config: &skep_model::HealthConfig) -> HealthConfig {
     }
 }
 
-/// Returns one environment variable per resource kind, such as `DOCKER_RESOURCE_GPU=UUID-1,UUID-2` (swarmkit api/genericresource/string.go `EnvFormat`).
+/// Returns one environment variable per resource kind, such as `DOCKER_RESOURCE_GPU=UUID-1,UUID-2` (swarmkit
+/// api/genericresource/string.go `EnvFormat`).
 fn resource_env(resources: &[GenericResource]) -> Vec<String> {
     let mut values: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for resource in resources {
@@ -226,7 +227,8 @@ fn host_config(
         soft: Some(u.soft),
         hard: Some(u.hard),
     });
-    // DNS settings also apply on overlays, because queries for non-swarm names are forwarded to the Engine's embedded resolver.
+    // DNS settings also apply on overlays, because queries for non-swarm names are forwarded to the Engine's
+    // embedded resolver.
     let dns = spec.dns.clone().unwrap_or_default();
     Ok(HostConfig {
         nano_cpus: above_zero(limits.nano_cpus),
@@ -254,7 +256,8 @@ fn host_config(
     })
 }
 
-/// Converts the spec's privileges to security options (moby daemon/cluster/executor/container/container.go `applyPrivileges`).
+/// Converts the spec's privileges to security options (moby daemon/cluster/executor/container/container.go
+/// `applyPrivileges`).
 fn security_options(spec: &ContainerSpec) -> Vec<String> {
     let privileges = spec.privileges.clone().unwrap_or_default();
     let mut options = Vec::new();
@@ -302,7 +305,9 @@ fn extra_hosts(hosts: &[String]) -> Vec<String> {
     hosts.iter().flat_map(entry).collect()
 }
 
-/// Builds the endpoint settings. An overlay endpoint gets a fixed address and no aliases: the Engine must not resolve service names, because it does not know the VIPs. Driver options are passed through, because the Engine handles some of them for any driver.
+/// Builds the endpoint settings. An overlay endpoint gets a fixed address and no aliases: the Engine must not
+/// resolve service names, because it does not know the VIPs. Driver options are passed through, because the
+/// Engine handles some of them for any driver.
 fn endpoint(
     task: &TaskAssignment,
     attachment: Option<&NetworkAttachment>,

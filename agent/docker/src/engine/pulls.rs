@@ -1,4 +1,5 @@
-//! Runs at most one pull at a time for each image. Defines the timeout for an unresponsive registry, and how long pulls are skipped after a timeout. The timeout is shorter if the node already has the image.
+//! Runs at most one pull at a time for each image. Defines the timeout for an unresponsive registry, and how
+//! long pulls are skipped after a timeout. The timeout is shorter if the node already has the image.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -99,7 +99,9 @@ pub async fn check() -> anyhow::Result<()> {
     check_listen_config().await.map(drop)
 }
 
-/// Removes live-restore from Docker's settings, because Docker does not start in Swarm mode with that option. [`release`] leaves the option set if [`take`] was interrupted before it recorded that the option had been off.
+/// Removes live-restore from Docker's settings, because Docker does not start in Swarm mode with that option.
+/// [`release`] leaves the option set if [`take`] was interrupted before it recorded that the option had been
+/// off.
 ///
 /// # Errors
 /// Fails if the settings cannot be changed, or if Docker does not reload them.
@@ -147,7 +149,8 @@ fn has_unit(unit: &str) -> bool {
     dirs.iter().any(|dir| Path::new(dir).join(unit).exists())
 }
 
-/// Fails if the Engine is in Swarm mode. If the Engine is stopped, its state file is checked instead, because an Engine in Swarm mode would not start with live-restore on.
+/// Fails if the Engine is in Swarm mode. If the Engine is stopped, its state file is checked instead, because
+/// an Engine in Swarm mode would not start with live-restore on.
 async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     let is_in_swarm_mode = match engine.info().await {
         Ok(info) => info.swarm_active,
@@ -232,7 +235,8 @@ async fn file_with_options() -> anyhow::Result<Option<String>> {
     Ok(files.find(has_options).map(String::from))
 }
 
-/// Returns dockerd's command line. Prefers the running process over the unit file, because the unit may take options from variables.
+/// Returns dockerd's command line. Prefers the running process over the unit file, because the unit may take
+/// options from variables.
 async fn dockerd_command() -> anyhow::Result<String> {
     let pid = property("docker.service", "MainPID").await?;
     match fs::read(format!("/proc/{pid}/cmdline")) {
@@ -241,7 +245,8 @@ async fn dockerd_command() -> anyhow::Result<String> {
     }
 }
 
-/// Enables live-restore, and returns whether it was off in Docker's settings. Without the option, Docker would stop all containers when it restarts.
+/// Enables live-restore, and returns whether it was off in Docker's settings. Without the option, Docker
+/// would stop all containers when it restarts.
 async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::Result<bool> {
     // Docker does not start if an option is set both on the command line and in daemon.json.
     let has_flag = command_line.contains("--live-restore");
@@ -286,7 +291,8 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
     bail!("Docker was reloaded, but did not change live-restore")
 }
 
-/// Moves the Engine's socket and starts the relay. `was_off` is true if live-restore was off before. `opens_own` is true if dockerd does not use systemd's socket activation yet.
+/// Moves the Engine's socket and starts the relay. `was_off` is true if live-restore was off before.
+/// `opens_own` is true if dockerd does not use systemd's socket activation yet.
 async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
     let marker = if was_off { LIVE_RESTORE_MARKER } else { "" };
     let before = fs::read_to_string(DROP_IN).unwrap_or_default();

@@ -36,7 +36,8 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
     Finding::error("docker", text, remedy)
 }
 
-/// Checks that docker commands reach Skep. `is_pre_install` is true if Skep is not installed yet, or if the host is not in a swarm yet.
+/// Checks that docker commands reach Skep. `is_pre_install` is true if Skep is not installed yet, or if the
+/// host is not in a swarm yet.
 pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Finding> {
     let blocker = listening.blocker.as_ref().filter(|_| is_pre_install);
     let blocker = blocker.map(|(text, remedy)| Finding::error("docker-socket", text, remedy));

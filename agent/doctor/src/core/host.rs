@@ -183,7 +183,8 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// Warns if a neighbour table is nearly full. The host and all its containers share the table, and each container needs an entry for each address that it talks to.
+/// Warns if a neighbour table is nearly full. The host and all its containers share the table, and each
+/// container needs an entry for each address that it talks to.
 fn check_neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> {
     let text = format!(
         "the kernel knows {used} {family} neighbours and has room for {limit}: when the table is full, containers and clients on the \

@@ -1,4 +1,5 @@
-//! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The worst findings come first, and a root cause is listed before its effects.
+//! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The
+//! worst findings come first, and a root cause is listed before its effects.
 
 use skep_model::api::finding::{Finding, Severity};
 

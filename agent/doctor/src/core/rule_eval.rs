@@ -1,4 +1,6 @@
-//! Decides whether a firewall's rules let a packet pass. In case of doubt the packet passes, to avoid false alarms. If a rule has an unknown condition, both outcomes are evaluated, and the more permissive one is used.
+//! Decides whether a firewall's rules let a packet pass. In case of doubt the packet passes, to avoid false
+//! alarms. If a rule has an unknown condition, both outcomes are evaluated, and the more permissive one is
+//! used.
 
 use std::collections::BTreeMap;
 

@@ -48,7 +48,8 @@ pub async fn unit_status(socket: &Path) -> anyhow::Result<UnitStatus> {
     Ok(status)
 }
 
-/// Returns where dockerd listens. On a host without systemd, returns the default, because Skep never moves Docker's socket on such a host.
+/// Returns where dockerd listens. On a host without systemd, returns the default, because Skep never moves
+/// Docker's socket on such a host.
 ///
 /// # Errors
 /// systemd cannot be queried, or Docker's settings cannot be read.

@@ -30,7 +30,8 @@ impl From<reqwest::Error> for HttpError {
     }
 }
 
-/// Formats the error's causes. Omits reqwest's own message, such as "error sending request", which only repeats the context.
+/// Formats the error's causes. Omits reqwest's own message, such as "error sending request", which only
+/// repeats the context.
 fn causes(error: &reqwest::Error) -> String {
     chain(std::error::Error::source(error).unwrap_or(error))
 }
@@ -67,7 +68,8 @@ pub fn retry_at(headers: &HeaderMap, now: i64) -> Option<i64> {
     parse_retry_after(headers.get(RETRY_AFTER)?.to_str().ok()?, now)
 }
 
-/// Parses a `Retry-After` value (RFC 9110, 10.2.3), which is a number of seconds or a date. Returns Unix seconds.
+/// Parses a `Retry-After` value (RFC 9110, 10.2.3), which is a number of seconds or a date. Returns Unix
+/// seconds.
 fn parse_retry_after(text: &str, now: i64) -> Option<i64> {
     match text.trim().parse::<u32>() {
         Ok(seconds) => Some(now + i64::from(seconds)),

@@ -50,7 +50,8 @@ pub fn interfaces() -> Result<Vec<Interface>, SystemError> {
         .collect())
 }
 
-/// Returns the source address that this host uses to reach `remote`. Sends nothing, because connecting a UDP socket only does a route lookup.
+/// Returns the source address that this host uses to reach `remote`. Sends nothing, because connecting a UDP
+/// socket only does a route lookup.
 ///
 /// # Errors
 /// [`SystemError::Route`].

@@ -1,7 +1,10 @@
 //! Translates the rules in the iptables chain `DOCKER-USER` into values of `skep.ingress.allow`, and parses
 //! the option `--allow`.
 //!
-//! Traffic to Skep's published ports bypasses that chain, so a migration would open any port that the chain blocks. [`rule`] parses single rules, and [`host`] evaluates the rules of one host. This file combines the results for all ports and hosts. If one allow list cannot express the rules, the user must decide with `--allow`.
+//! Traffic to Skep's published ports bypasses that chain, so a migration would open any port that the chain
+//! blocks. [`rule`] parses single rules, and [`host`] evaluates the rules of one host. This file combines the
+//! results for all ports and hosts. If one allow list cannot express the rules, the user must decide with
+//! `--allow`.
 
 pub mod host;
 pub mod rule;
@@ -103,7 +106,8 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
         if default != AddressSet::all() {
             firewall.allow(None, &default);
         } else if hosts.len() == 1 {
-            // The labels can be omitted only for a single host. Several hosts migrate in steps, and an earlier step may have set a default. An open service then needs its own label.
+            // The labels can be omitted only for a single host. Several hosts migrate in steps, and an
+            // earlier step may have set a default. An open service then needs its own label.
             firewall.allowed.clear();
         }
     }

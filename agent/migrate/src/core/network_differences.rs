@@ -144,7 +144,8 @@ fn gwbridge_subnets(routes: &str) -> Vec<IpNet> {
         .collect()
 }
 
-/// Whether the rule restricts or translates packets from `docker_gwbridge`. Accept rules are ignored, because Skep accepts outgoing packets anyway.
+/// Whether the rule restricts or translates packets from `docker_gwbridge`. Accept rules are ignored, because
+/// Skep accepts outgoing packets anyway.
 fn matches_outgoing(rule: &str, subnets: &[IpNet]) -> bool {
     let words: Vec<&str> = rule.split_whitespace().collect();
     let is_from_bridge = words.windows(3).any(|words| match *words {

@@ -17,7 +17,8 @@ use super::inventory::{Inventory, TaskContainer, is_anonymous};
 pub enum Hold {
     /// Local volumes, each with the task that used it, if any.
     LocalVolumes(BTreeMap<String, Option<String>>),
-    /// Plugin volumes and volumes with options. This hold's container is never started, because starting it would attach or mount the volumes. `prune` does not remove such volumes.
+    /// Plugin volumes and volumes with options. This hold's container is never started, because starting it
+    /// would attach or mount the volumes. `prune` does not remove such volumes.
     OtherVolumes(BTreeSet<String>),
     Image {
         id: String,
@@ -122,7 +123,9 @@ fn is_current(inventory: &Inventory, task: &TaskContainer) -> bool {
     task.is_running || !running.any(|other| other.service_id == task.service_id)
 }
 
-/// Returns the holds that must remain after `holds` are released. They cover the volumes and images that a task used before the migration and that no container uses now, such as anonymous volumes or the volume of a finished job. `in_use` has the volumes and image ids of all other containers.
+/// Returns the holds that must remain after `holds` are released. They cover the volumes and images that a
+/// task used before the migration and that no container uses now, such as anonymous volumes or the volume of
+/// a finished job. `in_use` has the volumes and image ids of all other containers.
 pub fn retained(holds: &[Hold], in_use: &BTreeSet<String>) -> Vec<Hold> {
     let mut remaining = Vec::new();
     let mut volumes = BTreeMap::new();

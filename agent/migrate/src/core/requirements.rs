@@ -134,7 +134,8 @@ pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) ->
     let running = tasks
         .iter()
         .filter(|task| has_data && task.service_id == service.id && task.is_desired() && !is_job(spec));
-    // Pins are ignored for a global service, whose tasks migrate with their hosts, and for a service without replicas, which starts no tasks.
+    // Pins are ignored for a global service, whose tasks migrate with their hosts, and for a service without
+    // replicas, which starts no tasks.
     let starts_pinned = !is_global(spec) && (is_job(spec) || replicas_of(spec) > 0);
     let pins = service
         .import

@@ -136,7 +136,8 @@ impl Builder<'_> {
             .map_err(|reason| TranslateError::Refused { what, reason })
     }
 
-    /// Creates the swarm and its nodes. All nodes start as ready and active, so that their task history can be imported.
+    /// Creates the swarm and its nodes. All nodes start as ready and active, so that their task history can
+    /// be imported.
     fn create_swarm(&mut self) -> Result<(), TranslateError> {
         let old = self.old;
         let local_id = &self.options.node_id;
@@ -157,7 +158,8 @@ impl Builder<'_> {
             ..Node::default()
         };
         let local_node = old.nodes.iter().find(|node| node.id == *local_id);
-        // A placeholder ingress network. It is removed right away, and the old swarm's ingress network replaces it.
+        // A placeholder ingress network. It is removed right away, and the old swarm's ingress network
+        // replaces it.
         let id = "ingress".to_string();
         let init = InitCluster {
             cluster,

@@ -31,7 +31,8 @@ use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{TranslateOptions, Translation, translate};
 use crate::io::swarm_dir;
 
-/// Stores Docker's data root while `skep migrate` has Docker stopped. The file need not survive a reboot, because Docker then runs again.
+/// Stores Docker's data root while `skep migrate` has Docker stopped. The file need not survive a reboot,
+/// because Docker then runs again.
 const DATA_ROOT_FILE: &str = "/run/skep-migrate.data-root";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -81,7 +82,8 @@ pub async fn docker_swarm_dir() -> PathBuf {
     root.join("swarm")
 }
 
-/// Saves Docker's data root. Call this before stopping Docker: a stopped Engine cannot be queried, and daemon.json does not have a path that was set with `dockerd --data-root`.
+/// Saves Docker's data root. Call this before stopping Docker: a stopped Engine cannot be queried, and
+/// daemon.json does not have a path that was set with `dockerd --data-root`.
 pub async fn remember_data_root() -> anyhow::Result<()> {
     let root = Engine::new(engine_socket(None)).info().await?.data_root;
     disk::replace_unsynced(Path::new(DATA_ROOT_FILE), root.as_os_str().as_encoded_bytes())
@@ -93,7 +95,8 @@ pub fn is_in_docker_swarm(swarm_dir: &Path) -> bool {
     swarm_dir.join("docker-state.json").exists()
 }
 
-/// The allow rules, firewalls and volumes of all hosts. A multi-host migration persists them, because a host can lose its firewall rules in a restart.
+/// The allow rules, firewalls and volumes of all hosts. A multi-host migration persists them, because a host
+/// can lose its firewall rules in a restart.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct TranslationInputs {
     pub allow: Vec<AllowRule>,
@@ -126,7 +129,8 @@ pub async fn host_rules() -> anyhow::Result<HostRules> {
     })
 }
 
-/// Returns the names of dockerd's command-line options, or nothing if dockerd is not running. Values are omitted, because they may contain passwords.
+/// Returns the names of dockerd's command-line options, or nothing if dockerd is not running. Values are
+/// omitted, because they may contain passwords.
 fn dockerd_flags() -> std::io::Result<Vec<String>> {
     let read = |path: &str| skep_common::default_if_not_found(std::fs::read_to_string(path));
     let Ok(pid) = read("/var/run/docker.pid")?.trim().parse::<u32>() else {
@@ -175,7 +179,8 @@ impl SwarmReader {
         })
     }
 
-    /// Switches to reading a running swarm whose services are being migrated one by one. Returns `choices` with the user's options added.
+    /// Switches to reading a running swarm whose services are being migrated one by one. Returns `choices`
+    /// with the user's options added.
     pub fn follow(&mut self, mut choices: TranslationInputs) -> TranslationInputs {
         choices
             .allow
@@ -188,7 +193,8 @@ impl SwarmReader {
         choices
     }
 
-    /// Checks whether this host's Docker swarm has a leader. A leader will commit the swarm's last change, which the files alone cannot show.
+    /// Checks whether this host's Docker swarm has a leader. A leader will commit the swarm's last change,
+    /// which the files alone cannot show.
     pub async fn detect_leader(&mut self, swarm_dir: &Path) {
         self.has_leader =
             is_in_docker_swarm(swarm_dir) && EngineApi(&engine_socket(None)).get("/nodes").await.is_ok();

@@ -99,7 +99,9 @@ fn measure_container(inspected: &Value) -> Container {
     }
 }
 
-/// Whether a container's PID 1 ignores the signal. PID 1 receives a signal only if it has a handler for it, or has blocked it in order to wait for it (pid_namespaces(7)). `status` is the content of `/proc/PID/status`. Returns false if the status or the signal is unknown.
+/// Whether a container's PID 1 ignores the signal. PID 1 receives a signal only if it has a handler for it,
+/// or has blocked it in order to wait for it (pid_namespaces(7)). `status` is the content of
+/// `/proc/PID/status`. Returns false if the status or the signal is unknown.
 fn ignores_signal(status: &str, signal: &str) -> bool {
     let name = format!("SIG{}", signal.to_uppercase().trim_start_matches("SIG"));
     let number = signal

@@ -77,7 +77,8 @@ async fn acquire_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
     }
 }
 
-/// Removes the holds. Volumes and images that no container uses after the migration stay protected by a stopped container, and are printed.
+/// Removes the holds. Volumes and images that no container uses after the migration stay protected by a
+/// stopped container, and are printed.
 pub async fn release() -> anyhow::Result<()> {
     let containers = inventory::containers().await?;
     let holds = parse_holds(&containers)?;
@@ -179,7 +180,8 @@ fn container_body(hold: &Hold) -> Value {
     })
 }
 
-/// Returns the body of a container that runs the host's `sleep` with the host's libraries, so that no program from the image runs. Docker starts this container before it serves its API or starts any task.
+/// Returns the body of a container that runs the host's `sleep` with the host's libraries, so that no program
+/// from the image runs. Docker starts this container before it serves its API or starts any task.
 fn idle_container(hold: &Hold) -> anyhow::Result<Value> {
     let mut body = container_body(hold);
     body["Labels"] = json!({LABEL: serde_json::to_string(hold)?});

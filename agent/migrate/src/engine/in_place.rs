@@ -13,7 +13,7 @@ use skep_client::prompt::confirm;
 use skep_common::{default_if_not_found, disk};
 use skep_docker::engine::Engine;
 use skep_docker::socket::takeover;
-use skep_host::core::own_addresses::is_local_address;
+use skep_host::core::node_addresses::is_local_address;
 use skep_host::docker_socket::engine_socket;
 use skep_host::io::system::interfaces;
 use skep_host::io::systemd::systemctl;
@@ -166,7 +166,8 @@ async fn leave_docker(
     Err(error.context("this host stays in the Docker swarm"))
 }
 
-/// Lets Docker Swarm start its tasks again, waits for the tasks that ran before, and removes the migration's leftovers.
+/// Lets Docker Swarm start its tasks again, waits for the tasks that ran before, and removes the migration's
+/// leftovers.
 pub async fn resume_docker_swarm(reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
     drain::undo(&reader.read_quietly(swarm_dir)?).await?;
     let file = BaselineFile::beside(swarm_dir);
@@ -258,8 +259,8 @@ async fn standalone_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
     Ok((path, names))
 }
 
-/// Stops Docker. First records the running standalone containers on disk, so that [`start_standalone_containers`]
-/// finds them even after a crash.
+/// Stops Docker. First records the running standalone containers on disk, so that
+/// [`start_standalone_containers`] finds them even after a crash.
 pub async fn stop_docker() -> anyhow::Result<()> {
     // An earlier attempt may have stopped Docker.
     start_docker().await?;

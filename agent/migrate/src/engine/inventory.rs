@@ -28,7 +28,8 @@ pub async fn read() -> anyhow::Result<Inventory> {
     })
 }
 
-/// Whether the image is known to come from a registry. Always false with the containerd image store, which lists every image's id as its digest.
+/// Whether the image is known to come from a registry. Always false with the containerd image store, which
+/// lists every image's id as its digest.
 fn is_pulled(image: &Value) -> bool {
     let id = text(&image["Id"]);
     list(&image["RepoDigests"])
@@ -53,7 +54,8 @@ pub async fn containers() -> anyhow::Result<Vec<Value>> {
     .to_vec())
 }
 
-/// Returns `None` if the container belongs to no service, or to one of Skep's internal services. The agent creates the images and files of internal services itself.
+/// Returns `None` if the container belongs to no service, or to one of Skep's internal services. The agent
+/// creates the images and files of internal services itself.
 pub fn task(container: &Value) -> Option<TaskContainer> {
     if text(&container["Image"]).starts_with("skep-own:") {
         return None;

@@ -126,7 +126,8 @@ async fn open(
     Ok(migrator)
 }
 
-/// Lists the swarm's hosts. The addresses come from Docker's API, because the files often have 0.0.0.0 or 127.0.0.1 as a manager's address.
+/// Lists the swarm's hosts. The addresses come from Docker's API, because the files often have 0.0.0.0 or
+/// 127.0.0.1 as a manager's address.
 async fn list_hosts(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
     let listed = EngineApi(&engine_socket(None)).get("/nodes").await;
     let listed = listed.context(
@@ -305,7 +306,8 @@ pub async fn run(
     }
 }
 
-/// Fails if a service that is not migrated may have data on one of `hosts`. The plan does not track that service's data, so a drain could restart the service on an empty volume.
+/// Fails if a service that is not migrated may have data on one of `hosts`. The plan does not track that
+/// service's data, so a drain could restart the service on an empty volume.
 fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
     let old = &observed.old;
     let is_safe = |id: &String| {
@@ -335,7 +337,8 @@ async fn run_steps(
     consent: &ConsentOptions,
     until: Option<&str>,
 ) -> anyhow::Result<()> {
-    // If a service does not start, the migration stops. The first step of the next run does not wait for the service, so the user can continue without it.
+    // If a service does not start, the migration stops. The first step of the next run does not wait for the
+    // service, so the user can continue without it.
     let mut has_stepped = false;
     loop {
         if let Phase::Switching { hosts, services } = migrator.record.phase.clone() {

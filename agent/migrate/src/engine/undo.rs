@@ -190,7 +190,8 @@ impl Changes {
         Ok(self.difference.notes.check(&consent.accept_loss)?)
     }
 
-    /// Writes the changes to Docker. `skep migrate run` left the node drained, so an old version of a service cannot start on a newer version's data. The step that updates the node ends the drain.
+    /// Writes the changes to Docker. `skep migrate run` left the node drained, so an old version of a service
+    /// cannot start on a newer version's data. The step that updates the node ends the drain.
     async fn write(&self, reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
         let socket = engine_socket(None);
         drain::unlock(&self.docker).await?;

@@ -232,7 +232,8 @@ async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Valu
     Ok(json!(spec))
 }
 
-/// Waits until the service's tasks have stopped. The wait has a timeout, because a node that is down never reports that its tasks have ended.
+/// Waits until the service's tasks have stopped. The wait has a timeout, because a node that is down never
+/// reports that its tasks have ended.
 async fn wait_until_stopped(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<()> {
     let grace = spec.task.container.stop_grace_period.unwrap_or_default();
     let end = Instant::now() + STOP_TIMEOUT + Duration::from_nanos(grace.unsigned_abs());
@@ -282,7 +283,8 @@ async fn object_path(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Resu
     ))
 }
 
-/// Looks up an object's id by its exact name. In a URL path, Docker would treat a name such as `db` as a prefix of another object's id.
+/// Looks up an object's id by its exact name. In a URL path, Docker would treat a name such as `db` as a
+/// prefix of another object's id.
 async fn find_id(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
     let id = |object: &Value| match kind {
         "/networks" => (object["Name"] == name && object["Scope"] == "swarm").then(|| text(&object["Id"])),

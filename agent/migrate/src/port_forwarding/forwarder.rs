@@ -14,7 +14,8 @@ use skep_network::io::{iptables, nft, policy_routes};
 
 use super::health_check;
 
-/// The max number of health check rounds for a new table before a port is left without targets. Other hosts may receive the table slightly later.
+/// The max number of health check rounds for a new table before a port is left without targets. Other hosts
+/// may receive the table slightly later.
 const INITIAL_CHECK_ROUNDS: u32 = 3;
 
 #[derive(Debug)]
@@ -37,7 +38,8 @@ impl PortForwarder {
         }
     }
 
-    /// Whether `other` gives all hosts the same numbers as the current table, so that marks and routes stay the same.
+    /// Whether `other` gives all hosts the same numbers as the current table, so that marks and routes stay
+    /// the same.
     pub fn has_same_hosts(&self, other: &HostTable) -> bool {
         self.host.own == other.own && self.host.table.hosts == other.table.hosts
     }

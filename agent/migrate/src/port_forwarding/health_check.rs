@@ -1,4 +1,5 @@
-//! Tests whether another host accepts connections on a TCP port. `agent/network/src/core/port_forwarding/targets.rs` chooses the tests and evaluates the results.
+//! Tests whether another host accepts connections on a TCP port.
+//! `agent/network/src/core/port_forwarding/targets.rs` chooses the tests and evaluates the results.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;

@@ -28,7 +28,8 @@ use crate::health;
 use crate::stats::io::{MemoryUse, interfaces, memory};
 use crate::stats::{measure, task_pids};
 
-/// How long a manager's state still counts as current without a leader. This is longer than an election takes.
+/// How long a manager's state still counts as current without a leader. This is longer than an election
+/// takes.
 const ELECTION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The sources of all metrics.

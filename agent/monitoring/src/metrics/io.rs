@@ -13,7 +13,8 @@ use crate::stats::io::disks;
 /// Reads the agent's own resource usage. Values that cannot be read are 0.
 pub fn process() -> ProcessStats {
     let stat = read_to_string("/proc/self/stat").unwrap_or_default();
-    // The process name may contain spaces, so parsing starts after it, at the state field. utime and stime are fields 14 and 15 in proc_pid_stat(5).
+    // The process name may contain spaces, so parsing starts after it, at the state field. utime and stime
+    // are fields 14 and 15 in proc_pid_stat(5).
     let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
     let ticks = fields.split(' ').skip(11).take(2);
     let ticks: u64 = ticks.filter_map(|ticks| ticks.parse::<u64>().ok()).sum();

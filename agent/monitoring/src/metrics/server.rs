@@ -31,7 +31,8 @@ use super::core::access::{forbidden_message, may_read};
 #[cfg(test)]
 mod tests;
 
-/// Allowed and denied clients are limited separately. All containers on a remote node count as one client, because they share that node's address.
+/// Allowed and denied clients are limited separately. All containers on a remote node count as one client,
+/// because they share that node's address.
 const CONNECTION_LIMITS: Limits = Limits {
     max_total: 64,
     max_per_client: 16,
@@ -141,7 +142,8 @@ async fn handle_request(
     response
 }
 
-/// Responds with 403. Reads the request first, because some clients ignore a response that arrives before they have sent their request.
+/// Responds with 403. Reads the request first, because some clients ignore a response that arrives before
+/// they have sent their request.
 async fn refuse(mut stream: TcpStream, reason: String) -> std::io::Result<()> {
     if stream.read(&mut [0; 2048]).await? == 0 {
         return Ok(());

@@ -98,7 +98,8 @@ pub fn parse_cpu_ticks(text: &str) -> (u32, u64) {
         number.starts_with(|c: char| c.is_ascii_digit())
     });
     let all = text.lines().find_map(|line| line.strip_prefix("cpu "));
-    // The fields are: user nice system idle iowait irq softirq steal. Guest time is included in the first two.
+    // The fields are: user nice system idle iowait irq softirq steal. Guest time is included in the first
+    // two.
     let ticks = all.unwrap_or("").split_ascii_whitespace().take(8).enumerate();
     let busy = ticks.filter(|(at, _)| !matches!(at, 3 | 4 | 7));
     let sum = busy.filter_map(|(_, ticks)| ticks.parse::<u64>().ok()).sum();

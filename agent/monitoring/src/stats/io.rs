@@ -14,7 +14,8 @@ use super::core::{self, DiskStats, InterfaceStats};
 /// Length of a tick of `/proc/stat`, in nanoseconds (USER_HZ is 100 on all of Linux's architectures but alpha
 /// and ia64).
 const TICK_NS: u64 = 10_000_000;
-/// A cgroup v1 limit above this value means "unlimited". The kernel shows "unlimited" as the largest page-aligned number.
+/// A cgroup v1 limit above this value means "unlimited". The kernel shows "unlimited" as the largest
+/// page-aligned number.
 const NO_LIMIT: u64 = 1 << 62;
 
 /// Returns `None` for a missing file: the container has ended, or the kernel lacks this counter.

@@ -1,4 +1,5 @@
-//! Defines how containers on overlay networks interact with the host's bridges. As in Swarm, the host sees these containers on `docker_gwbridge`, and they cannot reach containers on Docker's bridge networks.
+//! Defines how containers on overlay networks interact with the host's bridges. As in Swarm, the host sees
+//! these containers on `docker_gwbridge`, and they cannot reach containers on Docker's bridge networks.
 //!
 //! Containers have no interface on `docker_gwbridge`. Each endpoint gets an *alias* in the bridge's subnet,
 //! and the data plane translates between the two addresses (`ebpf/programs/src/bin/datapath/gwbridge.rs`).
@@ -63,7 +64,8 @@ pub fn first_alias(bridge: Ipv4Net) -> Ipv4Addr {
     )
 }
 
-/// Returns the alias with this index. Aliases count down from the top of the subnet, and skip the bridge's own address.
+/// Returns the alias with this index. Aliases count down from the top of the subnet, and skip the bridge's
+/// own address.
 fn alias(bridge: Ipv4Net, index: u32) -> Option<Ipv4Addr> {
     let candidate = bridge.broadcast().to_bits().checked_sub(index + 1)?;
     let alias = candidate.checked_sub(u32::from(candidate <= bridge.addr().to_bits()))?;

@@ -58,7 +58,8 @@ struct TestedPeer {
     /// When the peer first came up; `None` if this node did not see it come up.
     up_since: Option<Duration>,
     probe_fault: PathFault,
-    /// When the peer stopped responding to probes. If the unencrypted path was already broken at that time, `failure_before_silence` holds that failure.
+    /// When the peer stopped responding to probes. If the unencrypted path was already broken at that time,
+    /// `failure_before_silence` holds that failure.
     silent_since: Option<Duration>,
     failure_before_silence: Option<PathFailure>,
     /// The test of the unencrypted path to the peer. `None` if either node runs a version without these

@@ -53,9 +53,11 @@ struct TableBuilder<'a> {
 #[derive(Default)]
 struct Container<'a> {
     attachments: Vec<&'a NetworkAttachment>,
-    /// Whether to query Docker's resolver in the container, which may know names that the node's DNS servers do not.
+    /// Whether to query Docker's resolver in the container, which may know names that the node's DNS servers
+    /// do not.
     uses_docker_resolver: bool,
-    /// Whether the container has `NET_ADMIN`, and so may run a VPN. Queries that the node forwarded would bypass the container's tunnel and firewall.
+    /// Whether the container has `NET_ADMIN`, and so may run a VPN. Queries that the node forwarded would
+    /// bypass the container's tunnel and firewall.
     has_net_admin: bool,
     service_id: &'a str,
     /// See [`Client::links`].
@@ -163,9 +165,11 @@ impl<'a> TableBuilder<'a> {
                 .collect();
             // Docker searches a container's networks in this order (moby libnetwork `Endpoint.Less`).
             networks.sort_by_key(|network| (network.internal, &network.name));
-            // This is also true while none of the container's networks is known yet, so that no query can leak to outside servers.
+            // This is also true while none of the container's networks is known yet, so that no query can
+            // leak to outside servers.
             let internal_only = networks.iter().all(|network| network.internal);
-            // The managers resolve the swarm's names for the gateway. If the gateway resolved them through DNS, any container on its networks could take the name of an external authentication server.
+            // The managers resolve the swarm's names for the gateway. If the gateway resolved them through
+            // DNS, any container on its networks could take the name of an external authentication server.
             let mut gateways = self.assignments.gateways.values();
             if gateways.any(|gateway| gateway.service_id == container.service_id) {
                 networks.clear();

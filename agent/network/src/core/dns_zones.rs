@@ -19,7 +19,8 @@ pub struct ZoneInputs<'a> {
     pub assignments: &'a Assignments,
     /// By node index: `false` while the node fails its probes. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
-    /// Nodes that fail their probes, but whose kernel still responds. Tasks on these nodes are used only if a service has no other tasks.
+    /// Nodes that fail their probes, but whose kernel still responds. Tasks on these nodes are used only if a
+    /// service has no other tasks.
     pub silent: &'a BTreeSet<u32>,
     pub self_index: u32,
     /// This node's own addresses for clients.
@@ -167,7 +168,8 @@ impl ZoneInputs<'_> {
         }
     }
 
-    /// The addresses on which all published ports are reachable. Floating IPs outlive nodes, so the nodes' own addresses are used only for an address family that has no floating IP.
+    /// The addresses on which all published ports are reachable. Floating IPs outlive nodes, so the nodes'
+    /// own addresses are used only for an address family that has no floating IP.
     fn mesh_addresses(&self, has_v6: bool) -> Vec<IpAddr> {
         let shared: Vec<IpAddr> = shared_addresses(self.assignments)
             .filter(|address| has_v6 || address.is_ipv4())
@@ -187,7 +189,8 @@ impl ZoneInputs<'_> {
         nodes.filter(move |node| node.ready && is_alive(node.index))
     }
 
-    /// Returns the addresses at which clients reach a node: the addresses in its label, or else its data path address. Nodes do not know each other's IPv6 addresses, so each node adds only its own.
+    /// Returns the addresses at which clients reach a node: the addresses in its label, or else its data path
+    /// address. Nodes do not know each other's IPv6 addresses, so each node adds only its own.
     fn node_addresses(&self, node: &PeerAssignment, has_v6: bool) -> Vec<IpAddr> {
         let labelled = node.client_addresses.iter().map(|address| address.ip());
         let mut addresses: Vec<IpAddr> = labelled.collect();
@@ -211,7 +214,8 @@ pub fn shared_addresses(assignments: &Assignments) -> impl Iterator<Item = IpAdd
     shared.map(|address| Address::ip(address.address))
 }
 
-/// Returns the (service label, transport) pairs for a port's SRV records. The labels are the container's port number and the port's name. A TCP port without a name counts as HTTP.
+/// Returns the (service label, transport) pairs for a port's SRV records. The labels are the container's port
+/// number and the port's name. A TCP port without a name counts as HTTP.
 fn srv_labels(port: &PortConfig) -> Vec<(String, &'static str)> {
     let transport = match port.protocol() {
         Protocol::Tcp => "tcp",

@@ -84,17 +84,26 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 
 /// Returns the script for `nft -f` that replaces the table in one transaction. The rules have these effects:
 ///
-/// - Containers reach the outside with the node's address as their source. Both directions pass through the kernel's stack.
-/// - A container on a bridge may connect to a published port on any address of the node. Docker's bridges have no eBPF program, so the rules send the connection into the mesh through `skep0`. Outside clients never reach these rules, because the uplink's program takes their packets first. When one of the node's own processes connects, an eBPF socket program redirects it to the mesh address. For these processes, the rules only replace a loopback source address.
-/// - The host and its overlay containers reach a `docker run -p` port at the container's alias (`bridges.rs`), because the data plane uses the alias as the source of all replies to the host. These connections get the address of `docker_gwbridge` as their source. Outside clients keep their address.
+/// - Containers reach the outside with the node's address as their source. Both directions pass through the
+///   kernel's stack.
+/// - A container on a bridge may connect to a published port on any address of the node. Docker's bridges
+///   have no eBPF program, so the rules send the connection into the mesh through `skep0`. Outside clients
+///   never reach these rules, because the uplink's program takes their packets first. When one of the node's
+///   own processes connects, an eBPF socket program redirects it to the mesh address. For these processes,
+///   the rules only replace a loopback source address.
+/// - The host and its overlay containers reach a `docker run -p` port at the container's alias
+///   (`bridges.rs`), because the data plane uses the alias as the source of all replies to the host. These
+///   connections get the address of `docker_gwbridge` as their source. Outside clients keep their address.
 /// - Packets to a container's default gateway are translated to the address of `docker_gwbridge`.
 /// - Containers reach Docker's bridge networks only through published ports.
-/// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries of all containers.
+/// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries
+///   of all containers.
 /// - No container reaches the node's loopback, and no other host reaches a port that is published there.
 /// - Connections into an overlay can be opened from outside only through a published port.
 /// - VXLAN packets between nodes bypass conntrack, which would take more time than the VXLAN device itself.
 /// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
-/// - No container reaches another node's VXLAN device. The container's packets would have this node's address as their source, and nodes recognise each other by that address alone.
+/// - No container reaches another node's VXLAN device. The container's packets would have this node's address
+///   as their source, and nodes recognise each other by that address alone.
 pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let to_mesh = dedicated_rules(inputs) + &mesh_rules(inputs, TO_HOST);
     let placeholders = format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS));
@@ -195,7 +204,9 @@ fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
     )
 }
 
-/// Returns the hairpin NAT chains, which let the host and its containers reach the node's public address. Many routers do not send such packets back. Packets from outside must not match, because the allow lists cover only the addresses that are assigned to the host.
+/// Returns the hairpin NAT chains, which let the host and its containers reach the node's public address.
+/// Many routers do not send such packets back. Packets from outside must not match, because the allow lists
+/// cover only the addresses that are assigned to the host.
 fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
     let Some(public) = inputs.public_address else {
         return String::new();
@@ -227,7 +238,8 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
     )
 }
 
-/// Returns the rules for ports on dedicated floating IPs. No other published port is served on these addresses, on any node.
+/// Returns the rules for ports on dedicated floating IPs. No other published port is served on these
+/// addresses, on any node.
 fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for entry in &inputs.dedicated {
@@ -269,7 +281,9 @@ fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
     rules
 }
 
-/// Returns the chains for traffic between the host and the aliases of its containers. A packet from an alias is addressed to the host or to the container's gateway, because the data plane translates only those packets.
+/// Returns the chains for traffic between the host and the aliases of its containers. A packet from an alias
+/// is addressed to the host or to the container's gateway, because the data plane translates only those
+/// packets.
 fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> String {
     let index = bridge.ifindex;
     let address = bridge.address.addr();

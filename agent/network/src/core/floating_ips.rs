@@ -1,4 +1,7 @@
-//! Chooses the interface for a floating IP. The choices are the interface given with `--interface`, an interface in the address's subnet, the default route's interface, and the data path's interface. Also decides whether the swarm is too small for a majority. The nodes of such a swarm must check whether the router responds.
+//! Chooses the interface for a floating IP. The choices are the interface given with `--interface`, an
+//! interface in the address's subnet, the default route's interface, and the data path's interface. Also
+//! decides whether the swarm is too small for a majority. The nodes of such a swarm must check whether the
+//! router responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -22,9 +25,11 @@ pub struct Placement {
     pub dedicated: bool,
     /// `None` if this node has no interface for the address.
     pub interface: Option<Interface>,
-    /// Whether the swarm is too small for a majority. If so, a node that loses contact with the other node checks its own link.
+    /// Whether the swarm is too small for a majority. If so, a node that loses contact with the other node
+    /// checks its own link.
     pub is_two_node: bool,
-    /// The candidate nodes that have an ingress hook, and have not yet confirmed that the provider routes the address to them.
+    /// The candidate nodes that have an ingress hook, and have not yet confirmed that the provider routes the
+    /// address to them.
     pub unconfirmed: BTreeSet<u32>,
 }
 
@@ -127,7 +132,9 @@ pub fn entries(placements: &Placements) -> Vec<IngressEntry> {
     entries.collect()
 }
 
-/// Chooses the interface for a floating IP. Prefers the configured interface, then an interface in the address's subnet. Otherwise the address is routed: a public address arrives on the default route's interface, and a private address on the data path's interface.
+/// Chooses the interface for a floating IP. Prefers the configured interface, then an interface in the
+/// address's subnet. Otherwise the address is routed: a public address arrives on the default route's
+/// interface, and a private address on the data path's interface.
 fn choose_link<'a>(
     assignment: &FloatingIpAssignment,
     subnet: IpNet,

@@ -131,7 +131,8 @@ impl<'a> NameIndex<'a> {
         }
     }
 
-    /// Adds the addresses of the tasks on this node. `assignments.endpoints` does not list a task that is still starting.
+    /// Adds the addresses of the tasks on this node. `assignments.endpoints` does not list a task that is
+    /// still starting.
     fn add_local_tasks(&mut self, assignments: &'a Assignments) {
         let Some(swarm) = &assignments.swarm else { return };
         for task in assignments.tasks.values() {

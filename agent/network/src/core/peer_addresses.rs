@@ -37,7 +37,8 @@ fn local_peer(assignments: &Assignments) -> Option<&PeerAssignment> {
     assignments.peers.get(&assignments.swarm.as_ref()?.self_node_id)
 }
 
-/// Returns the address at which `from` reaches `to`. Packets from `to` also arrive at `from` with this source address.
+/// Returns the address at which `from` reaches `to`. Packets from `to` also arrive at `from` with this source
+/// address.
 pub fn address_between(from: &PeerAssignment, to: &PeerAssignment) -> Option<IpAddr> {
     let Some(local) = &to.local_address else {
         return parse_ip(&to.underlay);
@@ -66,7 +67,8 @@ pub fn translated_address(assignments: &Assignments, local: IpAddr) -> Option<Ip
     parse_ip(&this_node.underlay).filter(|advertised| *advertised != local)
 }
 
-/// Makes the data plane use `local` as its source address, and recognize the advertised addresses that are not in `tables.nodes`.
+/// Makes the data plane use `local` as its source address, and recognize the advertised addresses that are
+/// not in `tables.nodes`.
 pub fn add_nat_addresses(tables: &mut Tables, assignments: &Assignments, self_index: u32, local: IpAddr) {
     if let Some(this_node) = tables.nodes.iter_mut().find(|node| node.index == self_index) {
         this_node.underlay = local;

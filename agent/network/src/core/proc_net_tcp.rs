@@ -20,7 +20,9 @@ const CLOSING: u8 = 11;
 pub struct Sockets {
     /// Ports that accept connections from outside the container.
     pub listening: BTreeSet<u16>,
-    /// The number of incoming connections that still have data to exchange, or data that the client has not acknowledged. An unacknowledged FIN alone does not count, because a vanished client would then delay the task's shutdown by two minutes (`tcp_orphan_retries`).
+    /// The number of incoming connections that still have data to exchange, or data that the client has not
+    /// acknowledged. An unacknowledged FIN alone does not count, because a vanished client would then delay
+    /// the task's shutdown by two minutes (`tcp_orphan_retries`).
     pub open_connections: usize,
 }
 
@@ -82,7 +84,8 @@ fn parse_line(text: &str) -> Option<SocketEntry> {
     })
 }
 
-/// Whether a hexadecimal address is in 127.0.0.0/8, ::1 or ::ffff:127.0.0.0/104. Returns `None` if it is malformed.
+/// Whether a hexadecimal address is in 127.0.0.0/8, ::1 or ::ffff:127.0.0.0/104. Returns `None` if it is
+/// malformed.
 fn is_loopback(address: &str) -> Option<bool> {
     let words: Option<Vec<u32>> = (0..address.len() / 8)
         .map(|n| u32::from_str_radix(address.get(n * 8..n * 8 + 8)?, 16).ok())

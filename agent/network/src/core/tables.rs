@@ -43,7 +43,8 @@ pub struct Inputs<'a> {
     pub uplinks: &'a [UplinkEntry],
     /// Ports that another process on this node has bound. The data plane does not serve these ports.
     pub occupied_ports: &'a BTreeSet<Port>,
-    /// The hashes of the tasks that each node reports as ended, by node index. `assignments` may still list these tasks.
+    /// The hashes of the tasks that each node reports as ended, by node index. `assignments` may still list
+    /// these tasks.
     pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
     /// For each floating IP, this node's interface for that address.
     pub floating_ip_interfaces: &'a Placements,

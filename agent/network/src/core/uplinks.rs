@@ -113,7 +113,8 @@ fn ports<'a>(snapshot: &'a Snapshot, bridge: &Link) -> impl Iterator<Item = &'a 
         .filter(|link| link.bridge == Some(bridge.index))
 }
 
-/// Whether all ports of the bridge belong to containers. Docker names such a port `veth` plus seven hex digits (moby daemon/libnetwork/drivers/bridge).
+/// Whether all ports of the bridge belong to containers. Docker names such a port `veth` plus seven hex
+/// digits (moby daemon/libnetwork/drivers/bridge).
 fn has_only_containers(snapshot: &Snapshot, bridge: &Link) -> bool {
     ports(snapshot, bridge).all(|port| {
         let id = port.name.strip_prefix("veth");

@@ -19,7 +19,8 @@ use crate::io::{namespace, sandbox};
 /// 1024, so that the task's own default route wins.
 const BASE_METRIC: u32 = 1 << 20;
 
-/// Replaces the placeholder with a default route. Returns `false` if the namespace or the placeholder does not exist.
+/// Replaces the placeholder with a default route. Returns `false` if the namespace or the placeholder does
+/// not exist.
 ///
 /// # Errors
 /// When the kernel refuses a request. The placeholder then stays.

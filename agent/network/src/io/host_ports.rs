@@ -25,7 +25,8 @@ const DNS_PORT: u16 = 53;
 /// The address of systemd-resolved, which no interface lists.
 const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const BACKLOG: i32 = 1024;
-/// How often a bind is retried while the port is being released. A released port stays bound until its proxy has stopped, and until child processes that are starting have called `exec`.
+/// How often a bind is retried while the port is being released. A released port stays bound until its proxy
+/// has stopped, and until child processes that are starting have called `exec`.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RELEASE_ATTEMPTS: u32 = 40;
 
@@ -196,7 +197,8 @@ impl HostPorts {
     }
 }
 
-/// Returns the IPv4 addresses to bind for this record. Port 53 is bound on each address separately, because the wildcard address would conflict with the node's own resolver.
+/// Returns the IPv4 addresses to bind for this record. Port 53 is bound on each address separately, because
+/// the wildcard address would conflict with the node's own resolver.
 fn ipv4_addresses(record: &PortRecord, snapshot: &Snapshot) -> BTreeSet<IpAddr> {
     if record.host_port != DNS_PORT || !record.host_ip.is_unspecified() {
         return BTreeSet::from([record.host_ip]);

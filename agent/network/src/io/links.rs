@@ -283,7 +283,9 @@ impl Links {
         })
     }
 
-    /// Routes the aliases of containers to the data plane behind the interface `host_ifindex`. The kernel removes these routes together with the address of the bridge, because that is their preferred source. Replacing a route with an equal one causes no event.
+    /// Routes the aliases of containers to the data plane behind the interface `host_ifindex`. The kernel
+    /// removes these routes together with the address of the bridge, because that is their preferred source.
+    /// Replacing a route with an equal one causes no event.
     ///
     /// # Errors
     /// When the kernel refuses a route.

@@ -48,7 +48,9 @@ fn raise_file_limit() -> u64 {
 }
 
 impl PortGuards {
-    /// Reserves `ports` and releases all others. `local_addresses` lists the node's addresses. Returns the error for each port that could not be bound, usually because another process uses it. The next call tries these ports again.
+    /// Reserves `ports` and releases all others. `local_addresses` lists the node's addresses. Returns the
+    /// error for each port that could not be bound, usually because another process uses it. The next call
+    /// tries these ports again.
     pub fn reserve(
         &mut self,
         ports: &BTreeSet<Port>,
@@ -82,7 +84,9 @@ impl PortGuards {
     }
 }
 
-/// Binds the port on all addresses with one socket. Port 53 is instead bound on each of `local_addresses`, because a wildcard address would clash with the node's DNS on the resolver's address, and often with a stub resolver on the loopback.
+/// Binds the port on all addresses with one socket. Port 53 is instead bound on each of `local_addresses`,
+/// because a wildcard address would clash with the node's DNS on the resolver's address, and often with a
+/// stub resolver on the loopback.
 fn bind_all(port: Port, local_addresses: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);

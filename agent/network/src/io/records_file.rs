@@ -22,7 +22,8 @@ use crate::core::records::DriverRecords;
 pub struct RecordsFile {
     memory: PathBuf,
     disk: PathBuf,
-    /// The content of the file on disk. `None` if the file is missing or damaged, or if its last write failed.
+    /// The content of the file on disk. `None` if the file is missing or damaged, or if its last write
+    /// failed.
     on_disk: Option<DriverRecords>,
     /// Whether the last write reached the file in memory, but not the disk.
     is_behind: bool,

@@ -204,7 +204,8 @@ fn has_value(path: &Path, value: &str) -> bool {
 }
 
 fn write(path: PathBuf, value: &str) -> Result<(), FileError> {
-    // The write is skipped if the value is unchanged, because writing takes the kernel's RTNL lock and these settings are checked regularly.
+    // The write is skipped if the value is unchanged, because writing takes the kernel's RTNL lock and these
+    // settings are checked regularly.
     if has_value(&path, value) {
         return Ok(());
     }

@@ -5,9 +5,11 @@ use skep_model::Assignments;
 
 use crate::core::condition::{Component, Condition};
 
-/// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated` means that no other node responds to probes.
+/// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated` means that no other
+/// node responds to probes.
 ///
-/// A full disk or a stopped Engine does not withdraw the routes, because the node still forwards connections to other nodes.
+/// A full disk or a stopped Engine does not withdraw the routes, because the node still forwards connections
+/// to other nodes.
 pub fn reason_to_withdraw(
     assignments: &Assignments,
     condition: &Condition,

@@ -1,4 +1,6 @@
-//! Holds the facts that a node has detected about itself, and the list of its problems. Together they form the node's *condition*. [`Condition::node_status`] turns the condition into the node status for the managers.
+//! Holds the facts that a node has detected about itself, and the list of its problems. Together they form
+//! the node's *condition*. [`Condition::node_status`] turns the condition into the node status for the
+//! managers.
 //!
 //! To report a new kind of problem, add a [`Component`] here and call `ConditionReporter::set_problem` where
 //! the problem is found.
@@ -46,7 +48,8 @@ impl Component {
         )
     }
 
-    /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. Returns `None` if they depend on further facts; `daemon/findings.rs` then chooses them.
+    /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. Returns `None`
+    /// if they depend on further facts; `daemon/findings.rs` then chooses them.
     fn advice(self) -> Option<(&'static str, &'static str)> {
         match self {
             Component::Metrics => Some((

@@ -1,7 +1,9 @@
 //! Compares the Docker Engine's container list with what the node already knows. Decides which containers to
 //! inspect, and which state to assume if an inspection fails.
 //!
-//! The Engine serves the list from a copy in memory. An inspection, however, needs the container's lock. A starting container holds that lock while it waits for a volume's server. So the inspection hangs if that server does not respond.
+//! The Engine serves the list from a copy in memory. An inspection, however, needs the container's lock. A
+//! starting container holds that lock while it waits for a volume's server. So the inspection hangs if that
+//! server does not respond.
 
 use skep_docker::core::container::{Container, Phase};
 

@@ -73,7 +73,9 @@ pub fn detect_change(address: IpAddr, recorded: &NicsByAddress, snapshot: &Snaps
     }
 }
 
-/// Returns the NICs to record for this node's addresses, and whether any address has been replaced. For `settled` addresses, the NIC's list of other addresses is not updated. An address that was added later may be the replacement, because some hosts have both the old and the new address for a while.
+/// Returns the NICs to record for this node's addresses, and whether any address has been replaced. For
+/// `settled` addresses, the NIC's list of other addresses is not updated. An address that was added later may
+/// be the replacement, because some hosts have both the old and the new address for a while.
 pub fn update_nics(
     addresses: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,

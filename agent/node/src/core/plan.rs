@@ -3,7 +3,9 @@
 //! the task and its connections can end (`skep.drain`). Also derives the task's state and error, such as
 //! "non-zero exit".
 //!
-//! The planner is level-triggered: every call examines the complete state, so missed events and unfinished plans do not matter. A task has at most one action in flight. Reporting a status costs nothing, so the planner does that first.
+//! The planner is level-triggered: every call examines the complete state, so missed events and unfinished
+//! plans do not matter. A task has at most one action in flight. Reporting a status costs nothing, so the
+//! planner does that first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -172,7 +174,8 @@ pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Time
     for container in observed.containers.values() {
         by_task.entry(&container.task_id).or_default().push(container);
     }
-    // Containers of unassigned tasks are handled first, because they may hold resources that new containers need.
+    // Containers of unassigned tasks are handled first, because they may hold resources that new containers
+    // need.
     for (id, containers) in by_task.iter().filter(|(id, _)| !tasks.contains_key(**id)) {
         if desired.complete && can_act(observed, id, now, &mut plan) {
             let next = if desired.assignments.ended.contains_key(*id) {
@@ -227,7 +230,8 @@ fn next_removal_step(task_id: &str, containers: &[&Container]) -> Option<Action>
     })
 }
 
-/// Stops the running container of a task that is now in the task history. The container is not removed until the managers forget the task.
+/// Stops the running container of a task that is now in the task history. The container is not removed until
+/// the managers forget the task.
 fn stop_running_container(task_id: &str, containers: &[&Container]) -> Option<Action> {
     let running = containers
         .iter()

@@ -2,7 +2,8 @@
 //! which requests the node refuses, and when leaving needs `--force`. `control/manager/src/run/integrity.rs`
 //! checks the files.
 //!
-//! Nothing is removed until a user requests it. Containers, DNS and published ports keep following the assignments stored on disk.
+//! Nothing is removed until a user requests it. Containers, DNS and published ports keep following the
+//! assignments stored on disk.
 
 use std::path::Path;
 
@@ -74,7 +75,8 @@ fn placeholder_identity(desired: &DesiredState, cluster_id: &str) -> Identity {
 }
 
 impl Daemon {
-    /// Fails if the node runs a degraded membership. The damage must be repaired first, or the node must leave. An interrupted init or join may simply be repeated.
+    /// Fails if the node runs a degraded membership. The damage must be repaired first, or the node must
+    /// leave. An interrupted init or join may simply be repeated.
     pub(super) fn refuse_if_broken(&self) -> Result<(), ApiError> {
         match &*self.state.borrow() {
             State::Broken(text, Some(_)) => Err(error(503, text)),
@@ -82,7 +84,8 @@ impl Daemon {
         }
     }
 
-    /// Fails if a broken node tries to leave without `--force`, because leaving discards the remaining state. No `--force` is needed for the leftovers of an interrupted init, join or leave.
+    /// Fails if a broken node tries to leave without `--force`, because leaving discards the remaining state.
+    /// No `--force` is needed for the leftovers of an interrupted init, join or leave.
     pub(super) fn refuse_if_not_forced(&self, force: bool) -> Result<(), ApiError> {
         let is_left_over = matches!(state_dir::unfinished_step(&self.context.state_dir), Ok(Some(_)));
         match &*self.state.borrow() {

@@ -11,7 +11,7 @@ use skep_dashboard::controller;
 use skep_docker::core::autostart::NOT_UP;
 use skep_doctor::{AgentReport, MemberInfo};
 use skep_host::core::nat::local_address;
-use skep_host::core::own_addresses::is_local_address;
+use skep_host::core::node_addresses::is_local_address;
 use skep_host::io::system;
 use skep_manager::ControlError;
 use skep_manager::state_dir::list_retained;

@@ -1,10 +1,10 @@
 //! `docker swarm init --force-new-cluster`: lets a manager continue alone after it lost the other managers.
-//! Refuses if the swarm still works. `agent/host/src/core/own_addresses.rs` chooses the node's addresses, and
-//! `control/manager/src/run/force_new_cluster.rs` changes the stored swarm.
+//! Refuses if the swarm still works. `agent/host/src/core/node_addresses.rs` chooses the node's addresses,
+//! and `control/manager/src/run/force_new_cluster.rs` changes the stored swarm.
 
 use skep_api::{ApiError, InitRequest};
 use skep_common::blocking::in_place;
-use skep_host::core::own_addresses::NodeAddresses;
+use skep_host::core::node_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_manager::{UnlockKey, state_dir};
 use skep_model::restore::AddressOptions;
@@ -17,7 +17,8 @@ use crate::member::StartParams;
 use crate::state::MemberChannels;
 
 impl Daemon {
-    /// Restarts this node as the only manager. Containers and forwarding keep running meanwhile. On error, the stored membership is resumed.
+    /// Restarts this node as the only manager. Containers and forwarding keep running meanwhile. On error,
+    /// the stored membership is resumed.
     pub(super) async fn force_new_cluster(
         &self,
         request: InitRequest,

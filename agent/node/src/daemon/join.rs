@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_api::{ApiError, InitRequest, JoinRequest};
 use skep_common::blocking::in_place;
 use skep_host::core::address::{self, AddressError, DEFAULT_PORT, Interface, advertise, parse};
-use skep_host::core::own_addresses::NodeAddresses;
+use skep_host::core::node_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_manager::{InitParams, JoinError, JoinParams};
@@ -25,7 +25,8 @@ use crate::io::{local_networks, nat};
 use crate::member::StartParams;
 use crate::state::AgentContext;
 
-/// After this time, Docker responds to the client and continues the join in the background (moby daemon/cluster: swarmConnectTimeout).
+/// After this time, Docker responds to the client and continues the join in the background (moby
+/// daemon/cluster: swarmConnectTimeout).
 const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where this node listens and how others reach it.

@@ -1,4 +1,6 @@
-//! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and deletes the node's files. `leave_notification.rs` notifies the managers. `agent/network/src/remove.rs` removes firewall rules, interfaces and networks.
+//! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and
+//! deletes the node's files. `leave_notification.rs` notifies the managers. `agent/network/src/remove.rs`
+//! removes firewall rules, interfaces and networks.
 
 use std::path::Path;
 use std::time::Duration;

@@ -2,7 +2,8 @@
 //! and tells the user what to run if the managers could not be reached. The other steps of
 //! `docker swarm leave` are in `leave.rs`.
 //!
-//! A manager that leaves without notifying the others still counts in the quorum. A leaving manager therefore keeps running Raft until a leader has removed it.
+//! A manager that leaves without notifying the others still counts in the quorum. A leaving manager therefore
+//! keeps running Raft until a leader has removed it.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ const MANAGER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between progress reports, and between retries after a refusal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Notifies the managers that this node is leaving. While a manager waits for its removal, `progress` is called with a status message for users.
+/// Notifies the managers that this node is leaving. While a manager waits for its removal, `progress` is
+/// called with a status message for users.
 ///
 /// # Errors
 /// The other managers still count this manager. The text says what to run there.

@@ -1,4 +1,6 @@
-//! `skep swarm reconnect`: gives this node a manager's current address. If this host no longer has the node's stored address, `agent/host/src/core/own_addresses.rs` chooses a new one. `member/manager_discovery.rs` looks for managers automatically.
+//! `skep swarm reconnect`: gives this node a manager's current address. If this host no longer has the node's
+//! stored address, `agent/host/src/core/node_addresses.rs` chooses a new one. `member/manager_discovery.rs`
+//! looks for managers automatically.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -6,7 +8,7 @@ use std::time::Duration;
 
 use skep_api::ApiError;
 use skep_common::blocking::in_place;
-use skep_host::core::own_addresses::NodeAddresses;
+use skep_host::core::node_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_manager::{MemberInfo, PingError, UnlockKey, ping_manager, state_dir};
@@ -28,7 +30,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl Daemon {
-    /// Connects this node to the manager in the request, and returns that manager's `host:port`. Containers keep running meanwhile.
+    /// Connects this node to the manager in the request, and returns that manager's `host:port`. Containers
+    /// keep running meanwhile.
     pub(super) async fn reconnect_to(&self, request: ReconnectRequest) -> Result<String, ApiError> {
         let manager = resolve(&request.manager).await?;
         let mut slot = self.lock_member().await;
@@ -88,7 +91,8 @@ impl Daemon {
         Ok(stored.ok_or_else(not_in_a_swarm)?.0)
     }
 
-    /// Restarts the membership with new addresses. The membership is resumed even if the addresses cannot be stored.
+    /// Restarts the membership with new addresses. The membership is resumed even if the addresses cannot be
+    /// stored.
     async fn move_to(
         &self,
         next: NodeAddresses,

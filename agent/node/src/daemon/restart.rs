@@ -101,7 +101,8 @@ pub(super) fn start_params(
         .to_string();
     let mut managers = desired.managers().unwrap_or_default();
     let addresses = &mut managers.addresses;
-    // Also try the older stored addresses. If one of them is still a manager, it leads to the current managers.
+    // Also try the older stored addresses. If one of them is still a manager, it leads to the current
+    // managers.
     let old: Vec<String> = member_info
         .managers
         .iter()

@@ -64,7 +64,8 @@ pub fn findings(channels: &MemberChannels) -> Vec<Finding> {
     findings
 }
 
-/// Whether any network is unencrypted. A manager checks all overlay networks. A worker knows only the routing mesh and the networks of its containers.
+/// Whether any network is unencrypted. A manager checks all overlay networks. A worker knows only the routing
+/// mesh and the networks of its containers.
 fn has_unencrypted_network(channels: &MemberChannels, assignments: &Assignments) -> bool {
     if let Some(manager) = channels.manager() {
         let state = manager.state().borrow().clone();

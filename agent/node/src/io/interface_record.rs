@@ -15,7 +15,8 @@ impl InterfaceFile {
         InterfaceFile(state_dir.join("cards.json"))
     }
 
-    /// Returns an empty record if the file cannot be read. In that case, the node can follow an address change only after the address has been recorded again.
+    /// Returns an empty record if the file cannot be read. In that case, the node can follow an address
+    /// change only after the address has been recorded again.
     pub fn load(&self) -> NicsByAddress {
         match checksummed_file::read(&self.0) {
             Content::Intact(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),

@@ -10,13 +10,14 @@ use skep_common::checksummed_file::{self, Content};
 use skep_common::disk;
 use skep_host::core::address::DEFAULT_PORT;
 use skep_host::core::nat::Nat;
-use skep_host::core::own_addresses::{NodeAddresses, is_local_address};
+use skep_host::core::node_addresses::{NodeAddresses, is_local_address};
 use skep_host::error_format::chain;
 use skep_host::io::system::{self, SystemError};
 
 const FILE: &str = "nat.json";
 
-/// Detects NAT. Returns `None` if the host has the data path address. As in Swarm, `--listen-addr` selects the local address.
+/// Detects NAT. Returns `None` if the host has the data path address. As in Swarm, `--listen-addr` selects
+/// the local address.
 ///
 /// # Errors
 /// When the host has no route to the data path address.
@@ -39,7 +40,8 @@ pub fn detect(addresses: &NodeAddresses) -> Result<Option<Nat>, SystemError> {
     }))
 }
 
-/// Like [`load`], but removes the record if an interface now has the public address. This happens with the address of a VPN that was down during the join.
+/// Like [`load`], but removes the record if an interface now has the public address. This happens with the
+/// address of a VPN that was down during the join.
 pub fn load_current(state_dir: &Path) -> Option<Nat> {
     let nat = load(state_dir)?;
     if !is_obsolete(nat) {
@@ -57,7 +59,8 @@ pub fn is_obsolete(nat: Nat) -> bool {
     system::interfaces().is_ok_and(|interfaces| is_local_address(nat.public, &interfaces))
 }
 
-/// Reads the stored NAT record. A damaged file counts as missing. The network then stays down, and reports that no interface has the address.
+/// Reads the stored NAT record. A damaged file counts as missing. The network then stays down, and reports
+/// that no interface has the address.
 pub fn load(state_dir: &Path) -> Option<Nat> {
     let path = state_dir.join(FILE);
     let nat = match checksummed_file::read(&path) {

@@ -1,4 +1,6 @@
-//! Copies facts and problems from the node's network and manager into the node's status report (`core/condition.rs`). Other components write to that report directly. The network and the manager cannot, because they do not depend on the membership code.
+//! Copies facts and problems from the node's network and manager into the node's status report
+//! (`core/condition.rs`). Other components write to that report directly. The network and the manager cannot,
+//! because they do not depend on the membership code.
 
 use std::future::pending;
 use std::sync::Arc;

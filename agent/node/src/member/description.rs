@@ -1,4 +1,6 @@
-//! Notifies the managers when the labels or plugins of this node's Docker Engine change. Sets how often the node polls the Engine and looks for new volume drivers. `agent/docker/src/engine.rs` defines what is reported.
+//! Notifies the managers when the labels or plugins of this node's Docker Engine change. Sets how often the
+//! node polls the Engine and looks for new volume drivers. `agent/docker/src/engine.rs` defines what is
+//! reported.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

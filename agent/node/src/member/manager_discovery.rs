@@ -1,4 +1,5 @@
-//! Searches for managers at new addresses while no manager responds to this node. This file decides where the node searches, and how often.
+//! Searches for managers at new addresses while no manager responds to this node. This file decides where the
+//! node searches, and how often.
 //!
 //! A manager that has moved, or was restored on a new host, sends its probes from the new address. The
 //! manager's host name may also resolve to that address. The node accepts only a manager with a certificate
@@ -108,7 +109,8 @@ fn manager_names(channels: &Channels) -> Vec<String> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
-/// Resolves host names on a dedicated thread. A DNS lookup may hang for a long time, and the agent's shutdown would wait for a blocking task.
+/// Resolves host names on a dedicated thread. A DNS lookup may hang for a long time, and the agent's shutdown
+/// would wait for a blocking task.
 async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
     let (sender, resolved) = oneshot::channel::<Vec<IpAddr>>();
     let look_up = move || {

@@ -76,7 +76,8 @@ pub struct Setup {
     pub stored_raft_id: Option<u64>,
     /// The unlock key that currently encrypts the stored keys.
     pub unlock_key: Option<UnlockKey>,
-    /// Whether the certificate in use has not been stored yet. It is used anyway, because a full disk must not end this node's membership.
+    /// Whether the certificate in use has not been stored yet. It is used anyway, because a full disk must
+    /// not end this node's membership.
     pub is_unsaved: bool,
     /// The newest feature level that this node supports.
     pub newest_level: u32,
@@ -108,7 +109,9 @@ enum RoleError {
     Lock(#[source] RunError),
 }
 
-/// Runs until the membership ends. The end cancels only waits. A step that starts or stops the manager, or that writes files, runs to completion, because the node may next remove those files or start another manager.
+/// Runs until the membership ends. The end cancels only waits. A step that starts or stops the manager, or
+/// that writes files, runs to completion, because the node may next remove those files or start another
+/// manager.
 pub async fn run(mut setup: Setup) {
     let mut backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(15));
     let mut jitter: f64 = rand::random();
@@ -177,7 +180,9 @@ pub async fn run(mut setup: Setup) {
 }
 
 impl Setup {
-    /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the last renewal by this process, and takes precedence over the system clock. A clock that is months ahead would always trigger a renewal, and a clock that is months behind would never trigger one.
+    /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the last renewal by
+    /// this process, and takes precedence over the system clock. A clock that is months ahead would always
+    /// trigger a renewal, and a clock that is months behind would never trigger one.
     fn renewal_due_in(&self, jitter: f64, started: Instant, renewed: Option<Instant>) -> Duration {
         let Some(claims) = self.channels.identity.borrow().claims() else {
             return Duration::ZERO;

@@ -11,11 +11,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub struct CallLimiter {
     permits: Arc<Semaphore>,
-    /// A call that takes longer than this continues without its permit, so that hanging calls do not block all others.
+    /// A call that takes longer than this continues without its permit, so that hanging calls do not block
+    /// all others.
     permit_timeout: Duration,
     /// How many calls wait to start a container.
     starting: watch::Sender<usize>,
-    /// Only the create call that holds this lock may request a permit. The other create calls queue behind it.
+    /// Only the create call that holds this lock may request a permit. The other create calls queue behind
+    /// it.
     create_queue: Mutex<()>,
 }
 

@@ -110,7 +110,8 @@ pub fn use_loopback_when_ready(network: &Network, dir: &Path, task: &TaskAssignm
     let driver = network.driver();
     let path = dir.join(RESOLV_CONF);
     tokio::spawn(async move {
-        // If the wait fails, the link-local resolver stays. In that case, either the container has ended or `skep status` shows the error.
+        // If the wait fails, the link-local resolver stays. In that case, either the container has ended or
+        // `skep status` shows the error.
         if let Ok(Ok(())) = tokio::time::timeout(RESOLVER_TIMEOUT, driver.wait_for_resolver(address)).await
             && let Err(error) = blocking(move || if_found(use_loopback(&path)).on_file("update", &path)).await
         {

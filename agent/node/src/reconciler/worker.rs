@@ -571,7 +571,10 @@ impl Worker {
         Outcome::Listening
     }
 
-    /// Waits until the task has no connections, for at most `remaining`. The container's own sockets show every connection, whether it came through a published port, a VIP or the task's own address. The flow tables do not, because only the client's node knows a VIP's flow. The first check is delayed by one interval, for connections that were in flight when the last node removed the task from its tables.
+    /// Waits until the task has no connections, for at most `remaining`. The container's own sockets show
+    /// every connection, whether it came through a published port, a VIP or the task's own address. The flow
+    /// tables do not, because only the client's node knows a VIP's flow. The first check is delayed by one
+    /// interval, for connections that were in flight when the last node removed the task from its tables.
     async fn drain(&self, task_id: &str, pid: i64, remaining: Millis) -> Outcome {
         let is_dropped = || {
             let desired = self.channels.desired.borrow();

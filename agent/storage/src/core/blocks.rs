@@ -19,7 +19,8 @@ pub type Hash = u128;
 pub const HOLE: Hash = 0;
 /// The placeholder hash of a block with unknown contents. It differs from every real hash.
 const UNKNOWN: Hash = 1;
-/// The placeholder hash of a block that was not read because it is unchanged. [`BlockHashes::fill_unread`] replaces this value.
+/// The placeholder hash of a block that was not read because it is unchanged. [`BlockHashes::fill_unread`]
+/// replaces this value.
 pub const UNREAD: Hash = 2;
 /// The hash of a full block of zeros.
 pub static ZEROS: LazyLock<Hash> = LazyLock::new(|| hash(&[0; BLOCK_SIZE]));

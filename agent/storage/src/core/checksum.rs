@@ -1,4 +1,5 @@
-//! The checksum of a file's contents, derived from the hashes of its blocks. The source already has these hashes, so it needs no extra reads to compute the checksum.
+//! The checksum of a file's contents, derived from the hashes of its blocks. The source already has these
+//! hashes, so it needs no extra reads to compute the checksum.
 //!
 //! A file's checksum is the XOR of the checksums of its spans, so threads can read the spans in any order.
 //! Holes and blocks of zeros count as the same, because file systems differ in where they keep holes. The

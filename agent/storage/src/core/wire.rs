@@ -163,7 +163,8 @@ pub struct Commit {
 /// One entry in the target's file listing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ListEntry {
-    /// The file's number. Files are numbered from 0 in the order in which they first appear in the listing. Hard links share a number.
+    /// The file's number. Files are numbered from 0 in the order in which they first appear in the listing.
+    /// Hard links share a number.
     #[prost(uint64, tag = "1")]
     pub file: u64,
     #[prost(message, required, tag = "2")]

@@ -1,7 +1,10 @@
 //! Parses the kernel's trace of writes to ext4 and XFS, and decides which blocks of a file may have changed.
 //! `io/tracer.rs` collects the trace.
 //!
-//! The kernel reports each folio (a run of pages) that turns from clean to dirty, whether by `write` or through `mmap`. Further writes to a dirty folio are not reported. A direct write (`O_DIRECT`, as used by MySQL) is reported when it begins and, from Linux 6.4 on, when it ends. Any other way to change a file is a *bypass*: after it, any block of the file may have changed.
+//! The kernel reports each folio (a run of pages) that turns from clean to dirty, whether by `write` or
+//! through `mmap`. Further writes to a dirty folio are not reported. A direct write (`O_DIRECT`, as used by
+//! MySQL) is reported when it begins and, from Linux 6.4 on, when it ends. Any other way to change a file is
+//! a *bypass*: after it, any block of the file may have changed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -76,7 +79,8 @@ pub enum Change {
     Dirty(u64),
     /// A direct write of these bytes has begun.
     Began(Range<u64>),
-    /// A direct read or write of these bytes has ended. The event does not always distinguish reads from writes, so both count as changes.
+    /// A direct read or write of these bytes has ended. The event does not always distinguish reads from
+    /// writes, so both count as changes.
     Ended(Range<u64>),
     Bypass,
 }
@@ -188,7 +192,8 @@ impl WriteLog {
         self.unknown_until.is_none().then_some(marks)
     }
 
-    /// Forgets the recorded writes. The caller must then sync all dirty pages, and read the blocks that [`WriteLog::dirty_blocks`] returned.
+    /// Forgets the recorded writes. The caller must then sync all dirty pages, and read the blocks that
+    /// [`WriteLog::dirty_blocks`] returned.
     pub fn reset(&mut self, now: Duration) {
         self.spans
             .retain(|_, (_, reported)| now < *reported + SYNC_RACE_WINDOW);

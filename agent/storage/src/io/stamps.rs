@@ -10,7 +10,8 @@ use crate::core::path;
 /// The number of paths that a thread takes at a time.
 const BATCH_SIZE: usize = 1024;
 
-/// Returns the paths that cannot be read, or for which `is_unchanged` is false, in any order. The input should be sorted by path, because adjacent paths share the lookup of their directory.
+/// Returns the paths that cannot be read, or for which `is_unchanged` is false, in any order. The input
+/// should be sorted by path, because adjacent paths share the lookup of their directory.
 pub fn changed<'a, T: Sync>(
     dir: &RootDir,
     expected_entries: &[(&'a [u8], T)],

@@ -70,7 +70,8 @@ impl Watch {
         watch.self_test(dir).map(|()| watch)
     }
 
-    /// Replaces the set of watched inodes. If the filter cannot hold all of them, those earlier in the slice are preferred.
+    /// Replaces the set of watched inodes. If the filter cannot hold all of them, those earlier in the slice
+    /// are preferred.
     pub fn set_inodes(&self, inodes: &[u64]) -> io::Result<()> {
         let mut tracer = self.tracer.lock();
         let mut old = tracer.watches.remove(&self.id).unwrap_or_default();
@@ -203,7 +204,8 @@ impl Tracer {
             .custom_flags(nix::libc::O_NONBLOCK)
             .open(file("trace_pipe"))?;
         instance.instances.unlock()?;
-        // A new instance inherits the options of the host's tracer. `context-info` is turned off so that a process cannot forge a trace line through its process name.
+        // A new instance inherits the options of the host's tracer. `context-info` is turned off so that a
+        // process cannot forge a trace line through its process name.
         for option in [
             "context-info",
             "raw",

@@ -20,7 +20,8 @@ use crate::sender::PassStats;
 use crate::sender::driver::Driver;
 use crate::sender::pass::{Mode, Session, expect_response};
 
-/// Replicates directories to [`run_standby`](super::run_standby) on another node. It may be idle for any length of time between rounds.
+/// Replicates directories to [`run_standby`](super::run_standby) on another node. It may be idle for any
+/// length of time between rounds.
 ///
 /// A replicator cannot be used again after an error, or after one of its futures was dropped. It never
 /// modifies the directories.
@@ -65,7 +66,8 @@ impl Replicator {
     /// Captures the last changes. They form a recovery point if no program wrote meanwhile. Otherwise, the
     /// inner result is an error.
     ///
-    /// Reads the recently written data. If there is a lot of it and the file system supports reflinks, takes a reflink snapshot instead.
+    /// Reads the recently written data. If there is a lot of it and the file system supports reflinks, takes
+    /// a reflink snapshot instead.
     pub async fn capture(&mut self) -> Result<Result<PassStats, Error>, Error> {
         let capture = |all: &mut SessionGroup, conn: &Connection| {
             conn.cork();

@@ -277,7 +277,9 @@ impl<'a> Store<'a> {
         Ok(head)
     }
 
-    /// Reserves disk space for the replay and for the undo journal. If only the replay fits, drops the history and returns `false`. Without this fallback, truncating a file that is larger than the free space would block replication forever.
+    /// Reserves disk space for the replay and for the undo journal. If only the replay fits, drops the
+    /// history and returns `false`. Without this fallback, truncating a file that is larger than the free
+    /// space would block replication forever.
     fn reserve_commit(&mut self, undo_bytes: u64) -> Result<bool, Error> {
         let replay_bytes = std::mem::take(&mut self.replay_bytes);
         match self.reserve(replay_bytes.saturating_add(undo_bytes)) {

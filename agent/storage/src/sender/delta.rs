@@ -65,7 +65,8 @@ pub fn scan(
     })
 }
 
-/// Returns the additional names that `sync_tree` needs: hard links of changed files, names that the temporary directory must avoid, and directories whose timestamps may change on the target.
+/// Returns the additional names that `sync_tree` needs: hard links of changed files, names that the temporary
+/// directory must avoid, and directories whose timestamps may change on the target.
 fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTreeSet<Vec<u8>> {
     let mut is_changed = vec![false; replica.files.len()];
     for number in old.iter().filter_map(|path| replica.names.get(path)) {
@@ -86,7 +87,9 @@ fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTre
     paths
 }
 
-/// Returns a time that separates the ctimes of all earlier writes from those of all later ones. File systems use the coarse clock, so this waits up to 10 ms for its next tick. Returns `None` if the clock was set back.
+/// Returns a time that separates the ctimes of all earlier writes from those of all later ones. File systems
+/// use the coarse clock, so this waits up to 10 ms for its next tick. Returns `None` if the clock was set
+/// back.
 pub fn barrier() -> Option<Time> {
     let now = clock_gettime(ClockId::CLOCK_REALTIME).ok()?;
     for _ in 0..20 {

@@ -12,7 +12,8 @@ use crate::io::connection::{self, Connection, IoTask, run_blocking};
 const SHORT_PASS_THRESHOLD: Duration = Duration::from_millis(500);
 const MAX_PASSES: usize = 6;
 
-/// Runs the steps of a session. A driver cannot be used again after an error, or after one of its futures was dropped. Dropping the driver stops its work.
+/// Runs the steps of a session. A driver cannot be used again after an error, or after one of its futures was
+/// dropped. Dropping the driver stops its work.
 pub struct Driver<S> {
     /// The connection and the session. `None` while a thread uses them, and after a failure.
     state: Option<(Connection, S)>,

@@ -41,7 +41,8 @@ pub struct PassStats {
     /// The total size of the files that were read because they may have changed.
     pub read: u64,
     pub sent: u64,
-    /// The number of paths that were compared with the target. Paths that only had their timestamps checked do not count.
+    /// The number of paths that were compared with the target. Paths that only had their timestamps checked
+    /// do not count.
     pub compared: usize,
     pub took: Duration,
     /// The mount points inside the directory, which were skipped.
@@ -182,7 +183,8 @@ impl Session {
 
     fn send_delta(&mut self, dir: &RootDir, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
         let memory = self.options.memory;
-        // Only a frozen pass may skip the second scan. A move must also detect writes after the scan, because they would be lost.
+        // Only a frozen pass may skip the second scan. A move must also detect writes after the scan, because
+        // they would be lost.
         let may_scan_once = mode == Mode::Frozen && self.replica.names.len() >= MIN_NAMES_FOR_BARRIER;
         let barrier = may_scan_once.then(delta::barrier).flatten();
         let Delta { old, tree, omitted } =

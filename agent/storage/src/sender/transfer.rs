@@ -24,7 +24,8 @@ use crate::io::{attributes, threads};
 
 /// Smaller files are read directly, which is faster than taking a snapshot.
 const MIN_BYTES_FOR_SNAPSHOT: u64 = 1 << 20;
-/// If fewer bytes than this have changed, they are read directly. That is faster than taking a snapshot, which first writes the file's dirty pages to disk.
+/// If fewer bytes than this have changed, they are read directly. That is faster than taking a snapshot,
+/// which first writes the file's dirty pages to disk.
 const MIN_CHANGED_FOR_SNAPSHOT: u64 = 16 << 20;
 /// The number of snapshots is limited, because each one is an open file.
 const MAX_SNAPSHOTS: usize = 256;
@@ -97,7 +98,8 @@ impl Transfer<'_> {
                     && is_large
                     && list.len() < MAX_SNAPSHOTS
                 {
-                    // If the snapshot fails, the file is read directly below. That read reports any error of the file itself.
+                    // If the snapshot fails, the file is read directly below. That read reports any error of
+                    // the file itself.
                     if let Ok(file) = content::snapshot(self.dir, path, entry) {
                         let path = path.to_vec();
                         let entry = Entry::clone(entry);

@@ -53,7 +53,8 @@ pub enum ReplicatorRequest {
     EndRound(Option<Commit>),
 }
 
-/// A progress report or the final result of a request. Each line from a worker is a `Result` of this type and [`Error`](crate::Error).
+/// A progress report or the final result of a request. Each line from a worker is a `Result` of this type and
+/// [`Error`](crate::Error).
 #[derive(Serialize, Deserialize)]
 pub enum Response<T, P> {
     Progress(P),

@@ -26,7 +26,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub enum Work {
     /// Checks whether the repository exists.
     Exists,
-    /// Opens the repository. Returns the master key, and whether files may be removed. With a password, a missing repository is created.
+    /// Opens the repository. Returns the master key, and whether files may be removed. With a password, a
+    /// missing repository is created.
     Connect { password: Option<String> },
     /// Adds a password to the repository.
     AddPassword { password: String },

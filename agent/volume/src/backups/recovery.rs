@@ -13,7 +13,9 @@ use skep_storage::backups::Backup;
 /// The value of `--recover` that takes over nothing.
 pub const NONE: &str = "none";
 
-/// Returns the volumes in the repository that this swarm does not know, keyed by swarm id. Each record refers to the volume's newest backup, and the most recently saved volume comes first. `backups` must be sorted oldest first. Backups with a future timestamp are ignored, because they would always be the newest.
+/// Returns the volumes in the repository that this swarm does not know, keyed by swarm id. Each record refers
+/// to the volume's newest backup, and the most recently saved volume comes first. `backups` must be sorted
+/// oldest first. Backups with a future timestamp are ignored, because they would always be the newest.
 fn unknown_volumes<'a>(
     state: &ClusterState,
     backups: &'a [Backup],
@@ -48,7 +50,8 @@ fn unknown_volumes<'a>(
 /// Returns the volumes to take over. `choice` is the value of `--recover`.
 ///
 /// # Errors
-/// Fails if the repository has volumes of other swarms and `choice` is absent, or if `choice` names no swarm. The error message lists the swarms.
+/// Fails if the repository has volumes of other swarms and `choice` is absent, or if `choice` names no swarm.
+/// The error message lists the swarms.
 pub fn volumes(
     state: &ClusterState,
     backups: &[Backup],

@@ -1,4 +1,6 @@
-//! `skep volume test`: fetches a backup next to the volumes, and runs a clone of the task's container on that data. Decides what the container may access, and when the test has passed. The container has no network, and can write only to copies of the data.
+//! `skep volume test`: fetches a backup next to the volumes, and runs a clone of the task's container on that
+//! data. Decides what the container may access, and when the test has passed. The container has no network,
+//! and can write only to copies of the data.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -137,7 +139,8 @@ where
     }
 }
 
-/// Builds the test container's config: that of the task's container, without its labels, networks, ports, devices and added capabilities.
+/// Builds the test container's config: that of the task's container, without its labels, networks, ports,
+/// devices and added capabilities.
 fn test_container_body(
     task: ContainerInspectResponse,
     dirs: &[VolumeDir],

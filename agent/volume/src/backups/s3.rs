@@ -1,4 +1,5 @@
-//! Stores a repository's files in an S3 bucket. Sets the timeouts and retries, and explains the server's errors. `rusty-s3` signs the requests. Requests use path-style URLs, which all servers support.
+//! Stores a repository's files in an S3 bucket. Sets the timeouts and retries, and explains the server's
+//! errors. `rusty-s3` signs the requests. Requests use path-style URLs, which all servers support.
 
 mod credentials;
 #[cfg(test)]

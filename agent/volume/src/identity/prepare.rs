@@ -1,4 +1,6 @@
-//! Ensures that a task's volumes hold the data that the managers expect, before the task's container is created and before it starts. Also decides when a task must wait for a restore. The task reconciler calls both.
+//! Ensures that a task's volumes hold the data that the managers expect, before the task's container is
+//! created and before it starts. Also decides when a task must wait for a restore. The task reconciler calls
+//! both.
 //!
 //! Nothing is deleted: other data under a volume's name is retained. The work may be cancelled at any step,
 //! because its task is gone or the agent stops. The marker is written last, so the next attempt starts over.
@@ -53,7 +55,9 @@ impl Drop for NotifyOnDrop<'_> {
     }
 }
 
-/// Returns the reason why the task must wait for a restore, if any. The managers may assign a task just as a restore begins to swap its data. Tasks of job services never wait: the swap waits for them to finish instead of stopping them, so waiting would deadlock.
+/// Returns the reason why the task must wait for a restore, if any. The managers may assign a task just as a
+/// restore begins to swap its data. Tasks of job services never wait: the swap waits for them to finish
+/// instead of stopping them, so waiting would deadlock.
 pub fn blocking_restore(assignments: &Assignments, task_id: &str) -> Option<String> {
     let is_stopped = |task: &&TaskAssignment| task.desired_state != TaskState::Complete as i32;
     let mounts = &assignments

@@ -70,7 +70,8 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
 /// Returns the change that applies the user's choice.
 ///
 /// # Errors
-/// Fails if the volume is not found or has changed, or if the choice is invalid. The message is meant for users.
+/// Fails if the volume is not found or has changed, or if the choice is invalid. The message is meant for
+/// users.
 pub fn choose(state: &ClusterState, request: ChooseRequest) -> anyhow::Result<Change> {
     let record = data_choice::find(state, &request.id).map_err(|text| anyhow!(text))?;
     ensure!(

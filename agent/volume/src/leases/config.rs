@@ -1,4 +1,6 @@
-//! The files that the agent and the watchdog share. The agent writes the config, and the watchdog writes the epochs that it has armed. Both files survive a reboot. A watchdog exits when it reads the config of a newer agent.
+//! The files that the agent and the watchdog share. The agent writes the config, and the watchdog writes the
+//! epochs that it has armed. Both files survive a reboot. A watchdog exits when it reads the config of a
+//! newer agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};

@@ -1,4 +1,5 @@
-//! Configures the watchdog, restarts it, and reports its state. The three loops are independent, because a partitioned node needs its watchdog most: a restart must not wait for Docker or a manager.
+//! Configures the watchdog, restarts it, and reports its state. The three loops are independent, because a
+//! partitioned node needs its watchdog most: a restart must not wait for Docker or a manager.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! `skep volume watchdog`: the process that renews this node's leases, and freezes the tasks of an expired lease. It needs neither the agent nor a manager. It exits when no lease is left, or when a newer agent needs to replace it.
+//! `skep volume watchdog`: the process that renews this node's leases, and freezes the tasks of an expired
+//! lease. It needs neither the agent nor a manager. It exits when no lease is left, or when a newer agent
+//! needs to replace it.
 //!
 //! Three loops run side by side, so that neither a slow disk nor a hanging Docker Engine delays a freeze.
 
@@ -43,7 +45,8 @@ struct Watchdog<'a, H> {
 /// Runs the watchdog process.
 ///
 /// # Errors
-/// Fails if the watchdog cannot start. Containers that an earlier watchdog has frozen stay frozen, and the agent starts another watchdog.
+/// Fails if the watchdog cannot start. Containers that an earlier watchdog has frozen stay frozen, and the
+/// agent starts another watchdog.
 pub async fn run(state_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
     let files = Files::new(state_dir, run_dir);
     let Some(_lock) = files.lock()? else { return Ok(()) };
@@ -260,7 +263,8 @@ fn log_error(error: &anyhow::Error) {
     log(format!("{error:#}"));
 }
 
-/// Logs from a separate thread. The watchdog shares the agent's journal, and a journal that hangs or is gone must not stop the watchdog.
+/// Logs from a separate thread. The watchdog shares the agent's journal, and a journal that hangs or is gone
+/// must not stop the watchdog.
 fn log(text: String) {
     tokio::task::spawn_blocking(move || writeln!(std::io::stderr(), "skep volume watchdog: {text}"));
 }

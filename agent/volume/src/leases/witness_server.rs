@@ -124,7 +124,8 @@ async fn serve_requests(
     }
 }
 
-/// Casts, stores and reports votes. A vote is reported only after it is stored; otherwise the witness could grant the lease again after a restart.
+/// Casts, stores and reports votes. A vote is reported only after it is stored; otherwise the witness could
+/// grant the lease again after a restart.
 async fn vote<S, R>(
     desired: watch::Receiver<DesiredState>,
     mut stored: Epochs,

@@ -1,4 +1,5 @@
-//! Reads and writes markers. A marker is a file beside a volume's data that records the volume's id and generation. Every function here blocks.
+//! Reads and writes markers. A marker is a file beside a volume's data that records the volume's id and
+//! generation. Every function here blocks.
 //!
 //! A Docker volume has its marker beside `_data`, so Docker removes both together. A labelled directory has
 //! it in its parent.
@@ -75,7 +76,8 @@ pub fn index_dir(data_root: &Path, dir: &str) -> Result<(), FileError> {
         .on_file("write", &entry)
 }
 
-/// Returns the markers of all volumes and labelled directories on this host whose data exists. Unreadable markers are skipped.
+/// Returns the markers of all volumes and labelled directories on this host whose data exists. Unreadable
+/// markers are skipped.
 pub fn list_all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
     let list = |dir: PathBuf| {
         Ok(if_found(disk::list(&dir))
@@ -94,7 +96,8 @@ pub fn list_all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
     volumes.sort();
     let readable = volumes.iter().filter_map(|(name, live)| {
         let log = |error: &FileError| tracing::debug!(volume = name, error = %chain(error), "cannot read a volume's marker");
-        // The marker is read first, because the directory of an external volume may hang on a dead NFS server.
+        // The marker is read first, because the directory of an external volume may hang on a dead NFS
+        // server.
         read(name, live).inspect_err(log).ok()?.filter(|_| live.is_dir())
     });
     Ok(readable.collect())

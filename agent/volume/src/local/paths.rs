@@ -28,7 +28,8 @@ pub enum RetainReason {
 }
 
 impl RetainReason {
-    /// The name of the volume or directory that retains the data, such as `db.moved-20261226-093000`. The time is in UTC.
+    /// The name of the volume or directory that retains the data, such as `db.moved-20261226-093000`. The
+    /// time is in UTC.
     pub fn name(self, volume: &str, assignment: &MoveAssignment) -> String {
         self.name_at(volume, assignment.created_at)
     }
@@ -118,7 +119,8 @@ pub fn is_on_other_mount(dir: &Path, parent: &Path) -> Result<bool, skep_storage
     Ok(skep_storage::mount_id(nearest_existing(dir))? != skep_storage::mount_id(nearest_existing(parent))?)
 }
 
-/// Returns the path to pass to `skep-storage`, which rejects symbolic links. Links in the path of a Docker volume are resolved, because only root can have created them.
+/// Returns the path to pass to `skep-storage`, which rejects symbolic links. Links in the path of a Docker
+/// volume are resolved, because only root can have created them.
 pub fn transfer_path(volume: &str, dir: &Path) -> Result<PathBuf, FileError> {
     match is_dir(volume) {
         true => Ok(dir.to_path_buf()),
@@ -126,7 +128,8 @@ pub fn transfer_path(volume: &str, dir: &Path) -> Result<PathBuf, FileError> {
     }
 }
 
-/// Returns the reason why a labelled directory must not be moved or replaced, as a phrase to append to its path. `reserved` lists the directories of Docker and Skep.
+/// Returns the reason why a labelled directory must not be moved or replaced, as a phrase to append to its
+/// path. `reserved` lists the directories of Docker and Skep.
 pub fn failed_path_precondition(dir: &Path, reserved: &[&Path]) -> Result<Option<String>, FileError> {
     let existing = nearest_existing(dir);
     let real = if_found(fs::canonicalize(existing)).on_file("resolve", existing)?;

@@ -86,7 +86,8 @@ impl Store {
         }
     }
 
-    /// Returns the reason why a move can neither read nor replace the volume, as a phrase to append to the volume's name.
+    /// Returns the reason why a move can neither read nor replace the volume, as a phrase to append to the
+    /// volume's name.
     pub async fn failed_precondition(
         &self,
         volume: &str,
@@ -231,7 +232,8 @@ impl Store {
             .unwrap_or_default();
         let paths = VolumePaths::new(live, &assignment.id, number);
         in_place(|| {
-            // Parents get the default mode. Only root may enter the directories that `disk::create_dir_all` creates.
+            // Parents get the default mode. Only root may enter the directories that `disk::create_dir_all`
+            // creates.
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
@@ -402,7 +404,8 @@ impl Store {
     }
 }
 
-/// Fails if a task's bind mount passes through a symbolic link in the received data. Docker follows such links, so they could give a task any directory of this host.
+/// Fails if a task's bind mount passes through a symbolic link in the received data. Docker follows such
+/// links, so they could give a task any directory of this host.
 fn ensure_no_symlink_mounts(
     assignment: &MoveAssignment,
     volume: &str,

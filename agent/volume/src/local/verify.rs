@@ -59,7 +59,8 @@ pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError
 /// its assignment.
 ///
 /// # Errors
-/// Fails if the volume is missing, holds other data, or waits for an operator's decision. The message is shown to users.
+/// Fails if the volume is missing, holds other data, or waits for an operator's decision. The message is
+/// shown to users.
 pub async fn verify(
     store: &Store,
     context: &NodeContext,

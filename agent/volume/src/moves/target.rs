@@ -27,7 +27,8 @@ pub trait Target: Sync {
     async fn listen(&self) -> (u16, mpsc::Receiver<(usize, Self::Connection)>);
     /// Receives one volume. Succeeds only after the source's last pass, with the data on disk.
     async fn receive(&self, connection: Self::Connection) -> Result<(), VolumeError>;
-    /// Restores the data from this node's standby copy. A failover uses this instead of `receive`. Idempotent.
+    /// Restores the data from this node's standby copy. A failover uses this instead of `receive`.
+    /// Idempotent.
     async fn unpack(&self, replication_id: &str) -> Result<(), VolumeError>;
     /// Records that everything was received, and installs the copies. Idempotent.
     async fn install(&self) -> Result<(), VolumeError>;

@@ -27,7 +27,8 @@ pub enum Request {
     },
     /// Starts the confirmed failovers, and returns the ids of their moves.
     StartFailover(Vec<FailoverProposal>),
-    /// Returns a [`NearestRecoveryPoint`] if the standby has a recovery point at or before `at`, and no backup can be closer.
+    /// Returns a [`NearestRecoveryPoint`] if the standby has a recovery point at or before `at`, and no
+    /// backup can be closer.
     Nearest {
         node_id: String,
         volume: String,

@@ -143,7 +143,9 @@ impl Source for RoundRunner {
         let port = assignment.port.unwrap_or(0);
         let mut is_relayed = false;
         let mut stream = dial(&self.context, &assignment.peer, port, &handshake, &mut is_relayed).await?;
-        // A replication keeps its connection for months, so if it is relayed, try once more to connect directly. The first direct attempt may have failed only because the standby node was still starting.
+        // A replication keeps its connection for months, so if it is relayed, try once more to connect
+        // directly. The first direct attempt may have failed only because the standby node was still
+        // starting.
         if std::mem::take(&mut is_relayed) {
             stream = dial(&self.context, &assignment.peer, port, &handshake, &mut is_relayed).await?;
         }

@@ -1,6 +1,7 @@
 //! Decides when the source of a replication runs a round, and when it reconnects. It never gives up.
 //!
-//! Each connection begins by reading all data on both nodes, and a skipped round freezes the task without any benefit. Both are costly, so both are retried with a growing backoff.
+//! Each connection begins by reading all data on both nodes, and a skipped round freezes the task without any
+//! benefit. Both are costly, so both are retried with a growing backoff.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ const MAX_BACKOFF_INTERVALS: u32 = 10;
 
 pub enum RoundOutcome {
     Done,
-    /// The round created no recovery point, so the standby node keeps its previous one. Holds the reason, for users.
+    /// The round created no recovery point, so the standby node keeps its previous one. Holds the reason, for
+    /// users.
     Skipped(String),
 }
 

@@ -105,7 +105,8 @@ impl StandbyStore {
         Ok(blocking(move || disk::remove_dir_all(&dir).on_file("remove", &dir)).await?)
     }
 
-    /// Restores a standby's newest recovery point into the move's incoming directories, for a failover. Idempotent.
+    /// Restores a standby's newest recovery point into the move's incoming directories, for a failover.
+    /// Idempotent.
     pub async fn unpack(&self, id: &str, assignment: &MoveAssignment) -> Result<(), VolumeError> {
         let dir = self.root().await?.join(id);
         let mut dirs = Vec::new();

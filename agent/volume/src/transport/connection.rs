@@ -21,17 +21,20 @@ use crate::error::VolumeError;
 /// How long the source waits for a direct TCP connection before it requests a relay from a manager.
 const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the source waits for the response to its handshake. The target creates the volume before it responds.
+/// How long the source waits for the response to its handshake. The target creates the volume before it
+/// responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_HANDSHAKE_BYTES: u32 = 1 << 20;
 
-/// The source's first message on a connection. The target responds with one byte, and then the `skep-storage` protocol begins.
+/// The source's first message on a connection. The target responds with one byte, and then the `skep-storage`
+/// protocol begins.
 #[derive(Clone, PartialEq, Message)]
 pub struct Handshake {
     /// The id of the move or the replication.
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The volume's name. A move has one connection per volume. A replication has one connection for all volumes, and names the first one here.
+    /// The volume's name. A move has one connection per volume. A replication has one connection for all
+    /// volumes, and names the first one here.
     #[prost(string, tag = "2")]
     pub volume: String,
     /// The labels of the Docker volume.

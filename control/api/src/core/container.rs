@@ -240,7 +240,8 @@ pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Va
     rest
 }
 
-/// Replaces bind mounts of Docker's socket with the socket that the container should get. Returns whether any mount was replaced.
+/// Replaces bind mounts of Docker's socket with the socket that the container should get. Returns whether any
+/// mount was replaced.
 pub fn redirect_socket(body: &mut Value, sockets: &Sockets) -> bool {
     let label = body["Labels"][docker_socket::LABEL].as_str().map(str::to_string);
     let replacement = |source: &str| sockets.replacement_for(source, label.as_deref());

@@ -1,7 +1,9 @@
 //! Builds the JSON that `ls` and `inspect` show. Each kind of object has its own submodule. This file has
 //! only the shared parts: times, `Version`, `CreatedAt` and `UpdatedAt`.
 //!
-//! The types follow moby (api/types/swarm, api/types/network), and contain the specs from [`skep_model`]. Empty fields are omitted where the Go structs omit them, because tools compare what they get with what they sent.
+//! The types follow moby (api/types/swarm, api/types/network), and contain the specs from [`skep_model`].
+//! Empty fields are omitted where the Go structs omit them, because tools compare what they get with what
+//! they sent.
 
 pub mod cluster;
 pub mod floating_ip;

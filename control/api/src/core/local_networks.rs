@@ -14,7 +14,8 @@ use super::dto::network::driver_name;
 pub struct LocalNetworks {
     /// Engine network id -> swarm network id.
     to_swarm: Arc<BTreeMap<String, String>>,
-    /// The overlays by swarm network id. A manager has all of the swarm's networks; a worker has only those that it hosts.
+    /// The overlays by swarm network id. A manager has all of the swarm's networks; a worker has only those
+    /// that it hosts.
     overlays: BTreeMap<String, NetworkAssignment>,
 }
 

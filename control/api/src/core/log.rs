@@ -14,11 +14,13 @@ pub const STDOUT: u8 = 1;
 pub const STDERR: u8 = 2;
 /// The stream id for server errors. A client that receives such a frame exits with its message as the error.
 pub const SYSTEM_ERROR: u8 = 3;
-/// The Engine splits lines longer than this, and each part has its own timestamp and details (moby daemon/logger/copier.go).
+/// The Engine splits lines longer than this, and each part has its own timestamp and details (moby
+/// daemon/logger/copier.go).
 const MAX_LINE_SIZE: usize = 16 << 10;
 /// The max size of a buffered incomplete line. Without a limit, a worker could announce a frame of 4 GiB.
 const MAX_BUFFERED: usize = 4 << 20;
-/// The max backward step in timestamps, in nanoseconds, that a race between two streams can explain. A larger step means that the clock was set back.
+/// The max backward step in timestamps, in nanoseconds, that a race between two streams can explain. A larger
+/// step means that the clock was set back.
 const MAX_REORDERING: Timestamp = 1_000_000_000;
 
 /// The `key=value` pairs that identify the task on each line.
@@ -33,7 +35,8 @@ pub fn details(task: &Task) -> Vec<String> {
 /// The format of one task's log lines.
 #[derive(Clone, Debug)]
 pub struct LogFormat {
-    /// The task's details, or empty if the client requested none. If there are any, each line from the Engine also starts with the Engine's own details, which may be empty.
+    /// The task's details, or empty if the client requested none. If there are any, each line from the Engine
+    /// also starts with the Engine's own details, which may be empty.
     pub details: Vec<String>,
     /// The Engine's lines start with a timestamp.
     pub engine_timestamps: bool,

@@ -149,7 +149,8 @@ fn choose_target(
     placed: &[(MoveGroup, String)],
     targets: &mut [Target],
 ) -> Result<ProposedMove, String> {
-    // Volumes without a service may belong to a stack that will be deployed again, so they all go to the same target.
+    // Volumes without a service may belong to a stack that will be deployed again, so they all go to the same
+    // target.
     let idle = placed.iter().find(|(other, _)| other.services().is_empty());
     let idle = idle
         .filter(|_| group.services().is_empty())

@@ -9,7 +9,8 @@ use skep_orchestrator::state::{ClusterState, should_run};
 
 use super::event::Event;
 
-/// The length of the ids that `docker ps` shows. Shorter hex strings, such as `cafe`, do not count as ids: they could be the name of a container that a script stops on every host.
+/// The length of the ids that `docker ps` shows. Shorter hex strings, such as `cafe`, do not count as ids:
+/// they could be the name of a container that a script stops on every host.
 const SHORT_ID_LEN: usize = 12;
 /// The length of task and node ids.
 const SWARM_ID_LEN: usize = 25;

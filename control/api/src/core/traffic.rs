@@ -116,7 +116,8 @@ pub fn delta_event(old: &Objects, new: &Objects) -> Option<String> {
     has_changed.then_some(text)
 }
 
-/// Whether this report of a flow counts. Both nodes see a packet between them, so it counts only on the source node. External packets count on the destination node.
+/// Whether this report of a flow counts. Both nodes see a packet between them, so it counts only on the
+/// source node. External packets count on the destination node.
 fn should_count(flow: &Flow) -> bool {
     let mut ends = [&flow.from.node, &flow.to.node].into_iter();
     let counting_node = ends.find(|node| !node.is_empty());

@@ -10,7 +10,8 @@ use tokio::net::{UnixListener, UnixStream};
 /// Refuses new connections, and returns those that were waiting to be accepted.
 pub fn close(listener: UnixListener) -> io::Result<Vec<UnixStream>> {
     let listener = listener.into_std()?;
-    // After shutdown(2), Linux refuses new connections to a Unix socket but keeps its accept queue. The socket is wrapped in a `UnixStream` because a listener has no `shutdown` method.
+    // After shutdown(2), Linux refuses new connections to a Unix socket but keeps its accept queue. The
+    // socket is wrapped in a `UnixStream` because a listener has no `shutdown` method.
     let socket = std::os::unix::net::UnixStream::from(listener.as_fd().try_clone_to_owned()?);
     socket.shutdown(Shutdown::Read)?;
     let mut waiting = Vec::new();

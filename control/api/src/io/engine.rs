@@ -28,7 +28,9 @@ use crate::response::{Body, BoxError, api_error, empty_body, full_body};
 
 /// How long the Engine may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for requests that Skep makes on behalf of a client. It is long because a busy Engine may be very slow, and direct clients would wait too. In practice it only ends requests whose clients have left. Forwarded requests have no timeout.
+/// The timeout for requests that Skep makes on behalf of a client. It is long because a busy Engine may be
+/// very slow, and direct clients would wait too. In practice it only ends requests whose clients have left.
+/// Forwarded requests have no timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the Engine's version is cached. The Engine may be upgraded at any time.
 const VERSION_TTL: Duration = Duration::from_secs(30);

@@ -109,7 +109,8 @@ impl LogCollector {
         Ok(())
     }
 
-    /// Builds the format of a task's log lines. `engine_timestamps` says whether timestamps were requested from the Engine.
+    /// Builds the format of a task's log lines. `engine_timestamps` says whether timestamps were requested
+    /// from the Engine.
     pub(super) fn log_format(&self, task: &Task, engine_timestamps: bool) -> LogFormat {
         LogFormat {
             details: if self.details { details(task) } else { Vec::new() },
@@ -119,7 +120,8 @@ impl LogCollector {
         }
     }
 
-    /// Notifies a `--follow` client that a log is missing. The other logs continue, so the notice cannot wait until the stream ends.
+    /// Notifies a `--follow` client that a log is missing. The other logs continue, so the notice cannot wait
+    /// until the stream ends.
     pub(super) async fn report_missing(&self, task: &Task, error: &LogError) {
         let mut notice = Vec::new();
         let text = format!("{}\n", incomplete_warning(&[error.to_string()]));

@@ -34,7 +34,8 @@ enum Action {
     End,
 }
 
-/// Decides what to do with a task's log. Reading waits until the container has started, because before that the Engine ends the log at once. The log of an ended task whose node is down is abandoned.
+/// Decides what to do with a task's log. Reading waits until the container has started, because before that
+/// the Engine ends the log at once. The log of an ended task whose node is down is abandoned.
 fn next_action(state: &ClusterState, task: &Task) -> Action {
     let has_container = task.status.container.is_some();
     let is_over = has_ended(task);
@@ -61,7 +62,8 @@ struct Follower {
 }
 
 impl Follower {
-    /// `was_running` says whether the task was running before the request. `tail` applies only to such tasks; the logs of newer tasks are read in full.
+    /// `was_running` says whether the task was running before the request. `tail` applies only to such tasks;
+    /// the logs of newer tasks are read in full.
     fn new(collector: Arc<LogCollector>, task_id: String, was_running: bool) -> Follower {
         let mut query = collector.query.clone();
         query.set("timestamps", "1".to_string());
@@ -99,7 +101,8 @@ impl Follower {
         }
     }
 
-    /// Updates the query so that the next stream resumes where the last one ended. Returns whether the last stream had lines or stayed open for a while.
+    /// Updates the query so that the next stream resumes where the last one ended. Returns whether the last
+    /// stream had lines or stayed open for a while.
     fn advance(&mut self) -> bool {
         let has_lasted = self
             .opened

@@ -18,7 +18,8 @@ use crate::overlays::{NO_SWARM_MESSAGE, manager_for_scope};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
 use crate::response::{ApiResult, json as json_response, not_implemented, rpc_error};
 
-/// The Engine's error when the scope `local` is requested for a driver of global scope. The Engine returns it before it calls the driver.
+/// The Engine's error when the scope `local` is requested for a driver of global scope. The Engine returns it
+/// before it calls the driver.
 const GLOBAL_DRIVER_MESSAGE: &str = "cannot downgrade network scope";
 
 /// Whether the network's driver is not built into the Engine. A configuration network has no driver.

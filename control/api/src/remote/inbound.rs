@@ -1,4 +1,6 @@
-//! Checks the requests that a manager sends to this node. If the connection was opened for a container, requests may only concern that container and its execs. On any other connection, they may only concern the node itself. Each request also appears in this node's `docker events`.
+//! Checks the requests that a manager sends to this node. If the connection was opened for a container,
+//! requests may only concern that container and its execs. On any other connection, they may only concern the
+//! node itself. Each request also appears in this node's `docker events`.
 
 use hyper::StatusCode;
 use skep_manager::{ByteStream, TunnelRequest};

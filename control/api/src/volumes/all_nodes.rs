@@ -1,4 +1,5 @@
-//! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Queries the Docker Engine of each node, with a timeout. `docker volume` covers only one node.
+//! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Queries the Docker Engine of each node,
+//! with a timeout. `docker volume` covers only one node.
 
 use std::sync::Arc;
 use std::time::Duration;

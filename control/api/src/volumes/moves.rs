@@ -1,4 +1,6 @@
-//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Queries the nodes for sizes and free space, and stores the moves that the user has confirmed. From then on the leader's planner drives them. `core/moves.rs` builds the responses.
+//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Queries the nodes for sizes and free
+//! space, and stores the moves that the user has confirmed. From then on the leader's planner drives them.
+//! `core/moves.rs` builds the responses.
 
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
@@ -123,7 +125,8 @@ async fn candidates<'a>(client: &NodeClient<'a>, from: &Node, names: &[String]) 
     responses.into_iter().flatten().collect()
 }
 
-/// Finds the volume's node. Prefers the node where tasks use it, then the node to which it last moved, and then the only node that has it.
+/// Finds the volume's node. Prefers the node where tasks use it, then the node to which it last moved, and
+/// then the only node that has it.
 async fn find_source_node<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&'a Node, ApiError> {
     let state: &'a ClusterState = client.state;
     let nodes = state.nodes.values().map(|node| &**node);

@@ -41,7 +41,8 @@ pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Opt
     })
 }
 
-/// Returns the id and role of the awaited node whose token was presented, or `None` if the token belongs to no such node.
+/// Returns the id and role of the awaited node whose token was presented, or `None` if the token belongs to
+/// no such node.
 pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(String, Role)> {
     let manager_token = &state.cluster.as_ref()?.manager_token;
     state.nodes.values().find_map(|node| {

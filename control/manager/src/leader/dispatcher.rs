@@ -49,7 +49,8 @@ struct Inner {
     next_id: u64,
     heartbeat: Option<Duration>,
     sessions: BTreeMap<String, Session>,
-    /// The time of each node's last heartbeat or session start, including ended sessions. See also [`Dispatcher::extend_heartbeat`].
+    /// The time of each node's last heartbeat or session start, including ended sessions. See also
+    /// [`Dispatcher::extend_heartbeat`].
     last_heartbeats: BTreeMap<String, Instant>,
     /// How far each node's clock was ahead of this manager's at its last heartbeat.
     clock_offsets: BTreeMap<String, Nanos>,
@@ -77,7 +78,8 @@ pub struct OpenedSession {
     pub messages: mpsc::Receiver<ManagerMessage>,
     pub requests: mpsc::Receiver<ManagerMessage>,
     pub ended: CancellationToken,
-    /// The initial status, if the event queue was full. The caller must pass it to [`Dispatcher::handle_message`] before the node's other messages.
+    /// The initial status, if the event queue was full. The caller must pass it to
+    /// [`Dispatcher::handle_message`] before the node's other messages.
     pub pending_status: Option<NodeStatus>,
 }
 
@@ -137,7 +139,8 @@ impl Dispatcher {
         }
     }
 
-    /// Opens a session, and ends any older session of the same node. Returns `None` if this manager is not the leader.
+    /// Opens a session, and ends any older session of the same node. Returns `None` if this manager is not
+    /// the leader.
     ///
     /// # Errors
     /// Fails if another machine has a session as this node.
@@ -353,7 +356,8 @@ impl Dispatcher {
         self.inner.lock().clock_offsets.clone()
     }
 
-    /// For each connected node that has tested its network, returns the indexes of the nodes that it cannot reach or be reached from.
+    /// For each connected node that has tested its network, returns the indexes of the nodes that it cannot
+    /// reach or be reached from.
     pub fn unreachable_peers(&self) -> BTreeMap<String, BTreeSet<u32>> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();

@@ -27,7 +27,8 @@ const LATE_AFTER_HEARTBEATS: u32 = 2;
 /// the swarm.
 const NODES_PER_TICK: usize = 250;
 
-/// Returns the node's new state, or `None` if it is unchanged. `reported` is the state that the node reports in its session.
+/// Returns the node's new state, or `None` if it is unchanged. `reported` is the state that the node reports
+/// in its session.
 fn next_state(state: NodeState, reported: Option<ReportedState>, is_overdue: bool) -> Option<ReportedState> {
     match state {
         NodeState::Down => reported.filter(|_| !is_overdue),
@@ -89,7 +90,8 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
                 ..Default::default()
             });
         }
-        // Propose concurrently, so that the nodes of a failed rack share log entries, and tasks are not moved from one failed node to another.
+        // Propose concurrently, so that the nodes of a failed rack share log entries, and tasks are not moved
+        // from one failed node to another.
         tokio::select! {
             biased;
             _ = join_all(reports.into_iter().map(|report| record(&*log, report))) => {}

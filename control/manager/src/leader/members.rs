@@ -213,7 +213,8 @@ impl Members {
         self.remove_node(node_id).await
     }
 
-    /// Removes a node, unless it was imported from Docker Swarm: the host of an imported node may retry its join, and tasks wait for its volumes.
+    /// Removes a node, unless it was imported from Docker Swarm: the host of an imported node may retry its
+    /// join, and tasks wait for its volumes.
     async fn remove_node(&self, node_id: &str) -> Result<(), MemberError> {
         if self
             .node(node_id)

@@ -29,7 +29,8 @@ pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>)
     }
 }
 
-/// Removes the members that were demoted, have left or have no node. One failed removal does not block the others, because the quorum may depend on removing a dead manager.
+/// Removes the members that were demoted, have left or have no node. One failed removal does not block the
+/// others, because the quorum may depend on removing a dead manager.
 async fn remove_stale_members(members: &Members, state: &ClusterState, listed: Vec<u64>) {
     let managers = || state.nodes.values().filter(|node| node.raft_id != 0);
     for node in managers().filter(|node| node.spec.role() == Role::Worker) {

@@ -15,7 +15,8 @@ use super::log::Log;
 use super::throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
-/// The max number of consecutive rounds without a delay. More rounds suggest that the state machine keeps skipping the planned steps, and such steps must not fill the log.
+/// The max number of consecutive rounds without a delay. More rounds suggest that the state machine keeps
+/// skipping the planned steps, and such steps must not fill the log.
 const MAX_UNTHROTTLED_ROUNDS: u64 = 64;
 /// Each log entry from another source allows this many more rounds, because in a busy swarm the planners
 /// always have new work.

@@ -10,7 +10,8 @@ use std::collections::{BTreeSet, VecDeque};
 pub struct Progress {
     /// The state index that the last set was computed from. The set was not sent if nothing had changed.
     computed: u64,
-    /// The sets that were sent but not acknowledged. Each pair is the set's index and the node's index before that set.
+    /// The sets that were sent but not acknowledged. Each pair is the set's index and the node's index before
+    /// that set.
     outstanding: VecDeque<(u64, u64)>,
     /// The index in the node's last acknowledgement.
     acknowledged: Option<u64>,
@@ -28,7 +29,8 @@ impl Progress {
         self.computed = index;
     }
 
-    /// Records that the node has applied all sets up to this index. Returns whether [`Progress::applied_index`] changed.
+    /// Records that the node has applied all sets up to this index. Returns whether
+    /// [`Progress::applied_index`] changed.
     pub fn acknowledge(&mut self, index: u64) -> bool {
         let before = self.applied_index();
         self.acknowledged = Some(index);

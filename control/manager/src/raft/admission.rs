@@ -34,7 +34,8 @@ const NOBODY: u64 = 0;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Pass,
-    /// This member's previous entry differs from the leader's, so the leader must retry from an earlier index.
+    /// This member's previous entry differs from the leader's, so the leader must retry from an earlier
+    /// index.
     Conflict,
 }
 
@@ -158,7 +159,8 @@ async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: 
     advance_term(group, term).await.map_err(stopped_status)
 }
 
-/// Makes this member follow only leaders of `term` or later. Its confirmations to earlier leaders then no longer count, because the next leader probes its log again.
+/// Makes this member follow only leaders of `term` or later. Its confirmations to earlier leaders then no
+/// longer count, because the next leader probes its log again.
 async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     let vote = Vote::new(term, NOBODY);
     // A log id newer than any real one, so that this member grants its own request.

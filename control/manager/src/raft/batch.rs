@@ -25,7 +25,8 @@ pub fn pack(commands: Vec<Vec<u8>>) -> Proposal {
     }
 }
 
-/// Returns the commands of an entry, at least one. A command from a later version of Skep decodes without a `change`.
+/// Returns the commands of an entry, at least one. A command from a later version of Skep decodes without a
+/// `change`.
 pub fn unpack(proposal: &Proposal) -> Result<Vec<Command>, DecodeError> {
     let single = Command::decode(proposal.0.as_slice())?;
     let commands = match single.change {

@@ -70,7 +70,8 @@ struct Waiter {
 
 #[derive(Default)]
 struct Queue {
-    /// Cancelled waiters are dropped before this queue grows, so the number of waiting callers bounds its length.
+    /// Cancelled waiters are dropped before this queue grows, so the number of waiting callers bounds its
+    /// length.
     waiting: VecDeque<Waiter>,
     /// Whether a task is writing the commands of this queue.
     is_served: bool,

@@ -15,7 +15,9 @@ fn match_index(group: &Group, raft_id: u64) -> Option<u64> {
     Some(metrics.replication.as_ref()?.get(&raft_id)?.as_ref()?.index)
 }
 
-/// Waits until a learner has caught up. In each round, the learner receives all entries that the log held when the round began. The learner has caught up when a round took less than an election timeout (Ongaro's thesis, 4.2.1). Returns false if the Raft core has stopped.
+/// Waits until a learner has caught up. In each round, the learner receives all entries that the log held
+/// when the round began. The learner has caught up when a round took less than an election timeout (Ongaro's
+/// thesis, 4.2.1). Returns false if the Raft core has stopped.
 pub async fn wait_caught_up(group: &Group, raft_id: u64) -> bool {
     let mut metrics = group.raft().metrics();
     loop {
@@ -32,7 +34,8 @@ pub async fn wait_caught_up(group: &Group, raft_id: u64) -> bool {
     }
 }
 
-/// The index of the last entry that a new member receives in the snapshot. Returns `None` if the log still has all entries.
+/// The index of the last entry that a new member receives in the snapshot. Returns `None` if the log still
+/// has all entries.
 fn snapshot_end(group: &Group) -> Option<u64> {
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow();
@@ -60,7 +63,8 @@ pub fn learner_progress(group: &Group) -> BTreeMap<u64, u32> {
     group.membership().learner_ids().map(copied).collect()
 }
 
-/// Whether this member's log lists the member itself, as a learner or a voter. A leader never promotes a learner before this is true.
+/// Whether this member's log lists the member itself, as a learner or a voter. A leader never promotes a
+/// learner before this is true.
 pub async fn is_listed(group: &Group) -> bool {
     let local_id = group.raft_id();
     let listed = group.raft().with_raft_state(move |state| {

@@ -37,7 +37,8 @@ pub struct PreVoteResult {
     pub last_log_id: Option<LogId>,
 }
 
-/// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer than this member's. This member counts toward that majority.
+/// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer
+/// than this member's. This member counts toward that majority.
 pub fn may_campaign(
     local_id: u64,
     own_last: Option<LogId>,
@@ -132,7 +133,8 @@ pub async fn run_elections(group: Arc<Group>) {
             continue;
         }
         if metrics.state.is_leader() && !alone {
-            // This leader has lost its quorum. openraft keeps trying to reach the other members, so a campaign would not help.
+            // This leader has lost its quorum. openraft keeps trying to reach the other members, so a
+            // campaign would not help.
             timer.reset();
             continue;
         }

@@ -280,7 +280,8 @@ impl Group {
         self.raft.change_membership(change, false).await.map(drop)
     }
 
-    /// Waits until the Raft core has read its log, and returns the members. Returns `None` if the core has stopped.
+    /// Waits until the Raft core has read its log, and returns the members. Returns `None` if the core has
+    /// stopped.
     pub async fn wait_for_membership(&self) -> Option<Membership> {
         let mut metrics = self.raft.metrics();
         loop {

@@ -47,7 +47,8 @@ impl History {
         self.log.tip().max(self.lineage.borrow().last())
     }
 
-    /// Whether a member whose log ends with `last` may become leader, as far as this member knows. Always false while this member is new and has no history.
+    /// Whether a member whose log ends with `last` may become leader, as far as this member knows. Always
+    /// false while this member is new and has no history.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
         let is_new = self.last().is_none() && self.high_water_mark.committed().entry().is_none();
         !is_new && self.high_water_mark.may_lead(last)

@@ -1,4 +1,5 @@
-//! Records this manager's last contact with a leader, and which votes it promised to candidates. This record determines when the manager may vote or campaign. `election.rs` runs the elections.
+//! Records this manager's last contact with a leader, and which votes it promised to candidates. This record
+//! determines when the manager may vote or campaign. `election.rs` runs the elections.
 
 use std::time::Duration;
 
@@ -35,7 +36,8 @@ struct LeaseState {
 }
 
 impl LeaderLease {
-    /// Creates the lease state of a member that starts with `vote` on its disk. Promises from before the restart still bind the member.
+    /// Creates the lease state of a member that starts with `vote` on its disk. Promises from before the
+    /// restart still bind the member.
     pub fn new(vote: Option<Vote>) -> LeaderLease {
         let state = LeaseState {
             restarted: vote.map(|_| Instant::now()),

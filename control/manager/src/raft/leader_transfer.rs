@@ -46,12 +46,14 @@ pub struct LeaderTransfer {
     writing: RwLock<()>,
     /// Set once a successor has been asked to take over. This member's state may be stale from then on.
     has_yielded: AtomicBool,
-    /// The last term in which a successor was asked to take over. Members may vote for the successor at any time after that request.
+    /// The last term in which a successor was asked to take over. Members may vote for the successor at any
+    /// time after that request.
     yielded_term: AtomicU64,
 }
 
 impl LeaderTransfer {
-    /// Transfers leadership. Returns true once another member is the leader. Returns false if this member is not the leader, or nobody took over.
+    /// Transfers leadership. Returns true once another member is the leader. Returns false if this member is
+    /// not the leader, or nobody took over.
     pub async fn run(&self, group: &Group) -> bool {
         let has_peers = group.membership().voter_ids().any(|id| id != group.raft_id());
         if !has_peers || !group.is_leader() {

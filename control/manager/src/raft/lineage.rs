@@ -50,7 +50,8 @@ impl Lineage {
         &self.firsts
     }
 
-    /// Returns the id of the entry at `index`. Returns `None` if the entry was not applied, or is so old that its leader is forgotten.
+    /// Returns the id of the entry at `index`. Returns `None` if the entry was not applied, or is so old that
+    /// its leader is forgotten.
     pub fn at(&self, index: u64) -> Option<LogId> {
         if self.last.is_none_or(|last| index > last.index) {
             return None;

@@ -34,7 +34,8 @@ use writer::{Op, Writer};
 pub use disk::{LogError, RECOVERY_HINT};
 pub use weak_reader::WeakLogReader;
 
-/// How often to try opening a store that a stopped member may still hold. With the delay below, this takes 20 seconds in total.
+/// How often to try opening a store that a stopped member may still hold. With the delay below, this takes 20
+/// seconds in total.
 const OPEN_ATTEMPTS: u32 = 400;
 const OPEN_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The max bytes of entries that the leader reads and sends at a time, unless a single entry is larger.
@@ -94,12 +95,15 @@ impl LogStore {
 
     /// Makes every later purge wait until the snapshot on disk covers the purged entries.
     ///
-    /// openraft 0.9 purges the log while it is still installing a snapshot from the leader. If a crash or a full disk then prevented storing the snapshot, this manager would have neither the entries nor the snapshot.
+    /// openraft 0.9 purges the log while it is still installing a snapshot from the leader. If a crash or a
+    /// full disk then prevented storing the snapshot, this manager would have neither the entries nor the
+    /// snapshot.
     pub fn defer_purge_until_snapshot(&mut self, snapshot_end: watch::Receiver<Option<LogId>>) {
         self.snapshot_end = Some(snapshot_end);
     }
 
-    /// Like [`Self::open`] for a log that must exist, but waits until a member that was just stopped has released the file. A request in flight may hold the file for a moment. Blocking.
+    /// Like [`Self::open`] for a log that must exist, but waits until a member that was just stopped has
+    /// released the file. A request in flight may hold the file for a moment. Blocking.
     pub fn open_released(path: &Path, sealer: &Arc<Sealer>) -> Result<LogStore, LogError> {
         for _ in 0..OPEN_ATTEMPTS {
             match Self::open(path, sealer.clone(), true) {

@@ -103,12 +103,16 @@ impl Proposer {
         self.transfer.is_yielding()
     }
 
-    /// Commits a change through the leader, and waits until this manager has applied it. Retries until a leader responds. Retries are safe: the state machine recognizes the command by its request id and applies it only once (`control/orchestrator/src/response_cache.rs`).
+    /// Commits a change through the leader, and waits until this manager has applied it. Retries until a
+    /// leader responds. Retries are safe: the state machine recognizes the command by its request id and
+    /// applies it only once (`control/orchestrator/src/response_cache.rs`).
     pub async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
         self.propose_to(change, |_| true).await
     }
 
-    /// Like [`Self::propose`], but for a decision that this manager made as the leader. Fails if another manager leads, because the decision may be out of date: a leader that resumes after a pause still has the reports and heartbeats of its old term.
+    /// Like [`Self::propose`], but for a decision that this manager made as the leader. Fails if another
+    /// manager leads, because the decision may be out of date: a leader that resumes after a pause still has
+    /// the reports and heartbeats of its old term.
     pub async fn propose_as_leader(&self, change: Change) -> Result<Applied, ControlError> {
         self.propose_to(change, |leader| leader.raft_id == self.group.raft_id())
             .await
@@ -207,7 +211,8 @@ impl Proposer {
         Err(ControlError::NoLeader)
     }
 
-    /// Runs [`Heartbeats::reachable_for_removal`] on the leader. Returns `None` if the leader did not respond or is no longer the leader.
+    /// Runs [`Heartbeats::reachable_for_removal`] on the leader. Returns `None` if the leader did not respond
+    /// or is no longer the leader.
     async fn reachable_from(&self, leader: &Leader, leaving: u64) -> Option<BTreeSet<u64>> {
         if leader.raft_id == self.group.raft_id() {
             let reachable = self.heartbeats.reachable_for_removal(leaving).await;

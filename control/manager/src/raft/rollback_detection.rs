@@ -1,4 +1,6 @@
-//! Checks at startup whether this manager's disk was rolled back. The evidence comes from the other managers and from nodes. Decides how long the manager waits for responses before it votes, and when it halts with "its disk was set back". Also records the newest committed entry for the next start.
+//! Checks at startup whether this manager's disk was rolled back. The evidence comes from the other managers
+//! and from nodes. Decides how long the manager waits for responses before it votes, and when it halts with
+//! "its disk was set back". Also records the newest committed entry for the next start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -213,7 +213,8 @@ impl StateMachine {
             self.check_level(&self.state)?;
             is_hashed |= is_hash_due(std::mem::replace(&mut self.time, command.now), command.now);
         }
-        // Managers compare their hashes by index, so every manager must hash the state after the entry's last command.
+        // Managers compare their hashes by index, so every manager must hash the state after the entry's last
+        // command.
         if is_hashed {
             self.due.send_replace(self.state.clone());
         }
@@ -241,7 +242,8 @@ impl SnapshotFile {
             .map_err(MachineError::Record)
     }
 
-    /// Stores the snapshot durably. A crash during the call leaves the old snapshot. Does nothing if the stored snapshot is newer, because the log may no longer have the entries between the two.
+    /// Stores the snapshot durably. A crash during the call leaves the old snapshot. Does nothing if the
+    /// stored snapshot is newer, because the log may no longer have the entries between the two.
     fn store(&self, record: &SnapshotRecord) -> Result<(), MachineError> {
         let _writing = self.writing.lock();
         let end = record.meta.last_log_id.map(LogId::from);

@@ -32,7 +32,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A peer that disappears silently is detected after this interval plus [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long each end of a session waits for its peer while the peer's kernel still acknowledges packets. Such a peer is slow or frozen, but not gone. A node leaves a frozen leader sooner (`client/leader_check.rs`).
+/// How long each end of a session waits for its peer while the peer's kernel still acknowledges packets. Such
+/// a peer is slow or frozen, but not gone. A node leaves a frozen leader sooner (`client/leader_check.rs`).
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// DNS name in every manager's certificate.
@@ -204,7 +205,8 @@ impl Dialer {
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
-    /// How long to wait for the peer process: [`SESSION_TIMEOUT`] for a session, and `default` for other channels.
+    /// How long to wait for the peer process: [`SESSION_TIMEOUT`] for a session, and `default` for other
+    /// channels.
     fn peer_timeout(&self, default: Duration) -> Duration {
         if self.kind == Kind::Session {
             SESSION_TIMEOUT

@@ -61,7 +61,8 @@ pub enum SessionEvent {
         manager: String,
     },
     Assignments(AssignmentsMessage),
-    /// The latest log position that this node has seen. The agent must persist it, and send it in its first status after a restart.
+    /// The latest log position that this node has seen. The agent must persist it, and send it in its first
+    /// status after a restart.
     CommitProof(CommitProof),
     /// A manager requests the log of a container on this node.
     Log(LogRequest),
@@ -122,7 +123,9 @@ struct SessionClient {
     messages: mpsc::Receiver<NodeMessage>,
     /// Addresses whose last call failed.
     failed: BTreeSet<String>,
-    /// Connections to the managers that have redirected this node since its last session, by address. During an election, all nodes query these managers repeatedly, and each new connection would cost a TLS handshake.
+    /// Connections to the managers that have redirected this node since its last session, by address. During
+    /// an election, all nodes query these managers repeatedly, and each new connection would cost a TLS
+    /// handshake.
     links: BTreeMap<String, Link>,
 }
 
@@ -205,7 +208,8 @@ impl SessionClient {
             };
             match opened {
                 Ok(OpenOutcome::Session(session)) => {
-                    // If the node's status changed while the session was opening, send the new status. A send error is ignored, because `serve` reports a broken session.
+                    // If the node's status changed while the session was opening, send the new status. A send
+                    // error is ignored, because `serve` reports a broken session.
                     if self.discard_stale()? {
                         let hello = wrap_message(AgentMessage::Status(self.status.clone()));
                         session.outgoing.send(hello).await.unwrap_or_default();
@@ -245,7 +249,8 @@ impl SessionClient {
         self.events.send(event).await.map_err(|_| HandleDropped)
     }
 
-    /// Drops the messages queued for the previous session; the node resends its state in the new one. Returns true if the node's status has changed.
+    /// Drops the messages queued for the previous session; the node resends its state in the new one. Returns
+    /// true if the node's status has changed.
     fn discard_stale(&mut self) -> Result<bool, HandleDropped> {
         let mut has_changed = false;
         loop {

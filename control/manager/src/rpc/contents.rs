@@ -12,7 +12,8 @@ use skep_model::{AssignmentsKind, AssignmentsMessage, PayloadAssignment, payload
 
 use super::wire::{CachedContents, ManagerMessage};
 
-/// The max number of cached keys that a `NodeStatus` lists, because its size is limited. The manager resends the contents whose keys are not listed.
+/// The max number of cached keys that a `NodeStatus` lists, because its size is limited. The manager resends
+/// the contents whose keys are not listed.
 const MAX_CACHED_KEYS: usize = 4096;
 
 /// Manager side: splits a message into one message per content that the node lacks, followed by the
@@ -21,7 +22,8 @@ pub fn split(message: ManagerMessage, cached: &CachedContents) -> Vec<ManagerMes
     let ManagerMessage::Assignments(mut assignments) = message else {
         return vec![message];
     };
-    // Only a complete set can rely on the reported cache, because the node drops all other contents when it applies that set.
+    // Only a complete set can rely on the reported cache, because the node drops all other contents when it
+    // applies that set.
     let is_complete = assignments.kind() == AssignmentsKind::Complete;
     let cached: BTreeSet<&String> = cached.keys.iter().filter(|_| is_complete).collect();
     let mut messages = Vec::new();

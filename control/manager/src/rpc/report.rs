@@ -51,7 +51,8 @@ impl Report {
     }
 }
 
-/// Unlike a derived decoder, this decoder stops at [`MAX_TASKS`], because an empty element takes about 80 times its encoded size once decoded.
+/// Unlike a derived decoder, this decoder stops at [`MAX_TASKS`], because an empty element takes about 80
+/// times its encoded size once decoded.
 impl Message for Report {
     fn encode_raw(&self, buffer: &mut impl BufMut) {
         message::encode_repeated(REPORTS_TAG, &self.reports, buffer);

@@ -49,7 +49,8 @@ impl TimeProvider for FixedTime {
     }
 }
 
-/// Returns the claims of the peer's certificate. Returns `None` if there is no certificate, or if it is not a node certificate.
+/// Returns the claims of the peer's certificate. Returns `None` if there is no certificate, or if it is not a
+/// node certificate.
 pub fn peer_claims(certificates: Option<&[CertificateDer<'_>]>) -> Option<CertClaims> {
     parse_claims(certificates?.first()?)
 }

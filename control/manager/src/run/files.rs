@@ -92,7 +92,8 @@ pub(super) fn load_member_info(state_dir: &Path) -> Result<Option<MemberInfo>, R
 /// Checks that this build may use the state directory. Writes nothing.
 ///
 /// # Errors
-/// Fails if the directory has another format. A damaged or unreadable file is not an error here, because the agent starts anyway and reports the damage.
+/// Fails if the directory has another format. A damaged or unreadable file is not an error here, because the
+/// agent starts anyway and reports the damage.
 pub fn check_format(state_dir: &Path) -> Result<(), RunError> {
     match load_member_info(state_dir) {
         Err(error @ RunError::Incompatible { .. }) => Err(error),

@@ -25,7 +25,8 @@ const ASSIGNMENT_CACHE_FILE: &str = "ledger.pb";
 /// If any of these files exists, the node has data of a swarm.
 const SWARM_FILES: [&str; 5] = [NODE_FILE, CERT_FILE, ROOT_FILE, RAFT_DIR, ASSIGNMENT_CACHE_FILE];
 
-/// Returns the step that was begun but not finished. An empty marker counts as a leave, because the remaining files are useless in that case.
+/// Returns the step that was begun but not finished. An empty marker counts as a leave, because the remaining
+/// files are useless in that case.
 pub fn unfinished_step(state_dir: &Path) -> Result<Option<Step>, RunError> {
     let path = state_dir.join(MARKER_FILE);
     let name = if_found(disk::read(&path)).on_file("read", &path)?;

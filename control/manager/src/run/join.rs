@@ -200,9 +200,11 @@ async fn request_certificate(
     Err(last_error)
 }
 
-/// Asks the leader to make this manager a voter, and waits until this manager has the swarm's state. On an error, the manager is stopped.
+/// Asks the leader to make this manager a voter, and waits until this manager has the swarm's state. On an
+/// error, the manager is stopped.
 ///
-/// A manager that may already be a voter never aborts, because the quorum may need it. Its join counts as done, and the agent keeps retrying ([`super::promote::join_raft`]).
+/// A manager that may already be a voter never aborts, because the quorum may need it. Its join counts as
+/// done, and the agent keeps retrying ([`super::promote::join_raft`]).
 async fn become_member(
     state_dir: &Path,
     running: RunningManager,

@@ -75,7 +75,9 @@ pub async fn join_raft(running: &RunningManager, managers: Managers) -> Result<(
     }
 }
 
-/// Stops a demoted node's manager, if it is running, and removes its store. `generation` is the swarm's current generation. If the manager's own generation is older, the swarm continued without this manager. The store is then retained (`super::retained_store`), locked with `lock`.
+/// Stops a demoted node's manager, if it is running, and removes its store. `generation` is the swarm's
+/// current generation. If the manager's own generation is older, the swarm continued without this manager.
+/// The store is then retained (`super::retained_store`), locked with `lock`.
 pub async fn demote(
     state_dir: &Path,
     running: Option<RunningManager>,

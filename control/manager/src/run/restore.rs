@@ -1,4 +1,5 @@
-//! `skep restore`: restores a swarm from a backup, with this node as its only manager. Refuses while a manager of that swarm still responds. `control/orchestrator/src/restore.rs` changes the swarm's state.
+//! `skep restore`: restores a swarm from a backup, with this node as its only manager. Refuses while a
+//! manager of that swarm still responds. `control/orchestrator/src/restore.rs` changes the swarm's state.
 //!
 //! The node gets a new key, and a new certificate signed by the backup's root, so the age of the backup does
 //! not matter. The node becomes a member when `node.json` is written, and contacts no other node before that.

@@ -1,4 +1,6 @@
-//! Saves a manager's data in the directory `before-new-cluster-...` after another manager continued the swarm with `--force-new-cluster`. That directory may hold the only copy of acknowledged changes. An operator can remove the data or resume from it.
+//! Saves a manager's data in the directory `before-new-cluster-...` after another manager continued the swarm
+//! with `--force-new-cluster`. That directory may hold the only copy of acknowledged changes. An operator can
+//! remove the data or resume from it.
 
 use std::path::{Path, PathBuf};
 
@@ -48,7 +50,9 @@ pub(super) fn retain(
     Ok(())
 }
 
-/// Restores the newest retained store, so that this node is a manager again from its next start. Returns the generation of the swarm that continued without this manager. Returns 0 and does nothing if this node is a manager, or if no store was retained. Blocking.
+/// Restores the newest retained store, so that this node is a manager again from its next start. Returns the
+/// generation of the swarm that continued without this manager. Returns 0 and does nothing if this node is a
+/// manager, or if no store was retained. Blocking.
 ///
 /// # Errors
 /// Fails if a file cannot be moved. The call is safe to retry.

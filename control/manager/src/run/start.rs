@@ -1,4 +1,5 @@
-//! Starts and stops all components of a manager. Sets how long they may take to finish their work at shutdown.
+//! Starts and stops all components of a manager. Sets how long they may take to finish their work at
+//! shutdown.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -60,7 +61,8 @@ pub struct ManagerConfig {
     pub unlock: Option<UnlockKey>,
     /// The highest feature level that this binary supports.
     pub newest_level: u32,
-    /// The latest list of managers that this node received. The manager trusts this list until its own state is newer.
+    /// The latest list of managers that this node received. The manager trusts this list until its own state
+    /// is newer.
     pub initial_roster: Roster,
     pub clock: Clock,
 }
@@ -328,7 +330,8 @@ impl RunningManager {
     pub fn is_member(&self) -> bool {
         let membership = self.group.membership();
         let listed = membership.get_node(&self.raft_id);
-        // Check the state too. A new address reaches the state after the membership, and the request may be interrupted in between.
+        // Check the state too. A new address reaches the state after the membership, and the request may be
+        // interrupted in between.
         let state = self.manager.state().borrow().clone();
         let stored_address = state
             .nodes

@@ -106,7 +106,8 @@ impl AdmissionControl {
     }
 }
 
-/// The slot of an unauthenticated connection, shared by the connection's calls. The slot is freed when the last clone is dropped.
+/// The slot of an unauthenticated connection, shared by the connection's calls. The slot is freed when the
+/// last clone is dropped.
 #[derive(Clone)]
 pub struct ConnectionSlot(Arc<SlotInner>);
 

@@ -2,7 +2,8 @@
 //! or demoted nodes after a short delay. `control/orchestrator/src/authorization.rs` defines what a
 //! certificate allows, and has the error texts.
 //!
-//! `control/manager/proto/` defines the policy of each method. A path without a policy is refused. The check runs before any of the call's content is read.
+//! `control/manager/proto/` defines the policy of each method. A path without a policy is refused. The check
+//! runs before any of the call's content is read.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -184,7 +185,8 @@ impl Authorizer {
                 .lock()
                 .retain(|node_id, _| nodes.contains_key(node_id));
             tokio::time::sleep(MIN_CHECK_INTERVAL).await;
-            // Wait only for node changes. Task and service changes do not affect access, and happen constantly in a busy swarm.
+            // Wait only for node changes. Task and service changes do not affect access, and happen
+            // constantly in a busy swarm.
             let changed = state.wait_for(|state| nodes.changes_to(&state.nodes).next().is_some());
             if let Ok(Err(_)) = tokio::time::timeout(MAX_CHECK_INTERVAL, changed).await {
                 return;

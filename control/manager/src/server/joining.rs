@@ -19,7 +19,8 @@ pub fn node_id(csr_pem: &str) -> String {
 }
 
 impl ServerState {
-    /// Returns the role that the caller's token grants. `imported_role` is set if the token belongs to a node that was imported from Docker Swarm and has yet to join.
+    /// Returns the role that the caller's token grants. `imported_role` is set if the token belongs to a node
+    /// that was imported from Docker Swarm and has yet to join.
     pub(super) fn check_token(
         &self,
         cluster: &Cluster,
@@ -48,7 +49,9 @@ impl ServerState {
         Ok(grant)
     }
 
-    /// Returns the id and Raft id of a node that was created for this key but never received the response. The node's retry does not consume the token again. A node imported from Docker Swarm has an id other than `node_id`.
+    /// Returns the id and Raft id of a node that was created for this key but never received the response.
+    /// The node's retry does not consume the token again. A node imported from Docker Swarm has an id other
+    /// than `node_id`.
     pub(super) fn find_created_node(&self, node_id: &str, key: &[u8]) -> Option<(String, u64)> {
         let state = self.group.state().borrow().clone();
         let mut nodes = state.nodes.values();

@@ -17,7 +17,8 @@ use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
 use crate::rpc::{chunking, contents};
 
-/// The cost of a `NodeStatus` against the node's budget, in bytes. A status becomes a log entry, and may change the assignments of all nodes.
+/// The cost of a `NodeStatus` against the node's budget, in bytes. A status becomes a log entry, and may
+/// change the assignments of all nodes.
 const STATUS_COST: usize = 64 << 10;
 
 /// Reads the node's next message. Its encoded size is already charged, so this adds the cost of handling it.

@@ -19,7 +19,8 @@ use crate::ipam;
 use crate::network::allow_list;
 use crate::state::{ClusterState, node_name};
 
-/// The max number of floating IPs. There is a limit because every node keeps a table of all floating IPs, and must renew a lease for each address that it holds.
+/// The max number of floating IPs. There is a limit because every node keeps a table of all floating IPs, and
+/// must renew a lease for each address that it holds.
 const MAX_ADDRESSES: usize = 256;
 
 /// Adds a floating IP. No node may hold the address until the leader's next plan ranks the nodes.

@@ -131,7 +131,9 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> App
     Ok(Applied::default())
 }
 
-/// Makes the named node the only manager. The other managers become workers, and renew their certificates if they come back. The swarm also gets a new generation number, which invalidates the certificates of any managers that an old state does not list.
+/// Makes the named node the only manager. The other managers become workers, and renew their certificates if
+/// they come back. The swarm also gets a new generation number, which invalidates the certificates of any
+/// managers that an old state does not list.
 pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNewCluster) -> ApplyResult {
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));

@@ -20,7 +20,8 @@ use crate::network::ports::check_port_limit;
 use crate::secret_config::check_references;
 use crate::state::*;
 
-/// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if it has the capacity.
+/// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if it
+/// has the capacity.
 const ROWS_LOG2: u32 = 12;
 /// Selects 64-bit rendezvous hashing of the task id.
 const ROWS_ALGORITHM: u32 = 1;

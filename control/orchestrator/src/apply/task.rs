@@ -35,7 +35,8 @@ struct PlanContext {
 
 /// The occupancy and data locations of one service's slots.
 struct Slots {
-    /// The number of tasks that should run, keyed by (slot, node id). The node id is set only for tasks without a slot.
+    /// The number of tasks that should run, keyed by (slot, node id). The node id is set only for tasks
+    /// without a slot.
     live: BTreeMap<(u64, String), usize>,
     /// The id of the node that holds a slot's local volumes.
     data_nodes: BTreeMap<u64, String>,
@@ -98,7 +99,8 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanTasks) -> ApplyR
             TaskAction::UpdateStatus(step) => set_update_status(state, at, step),
             TaskAction::Orphan(id) => task_teardown::orphan_unreachable(state, at, id),
             TaskAction::Evict(id) => task_teardown::evict(state, at, id),
-            // `cron::run` refuses a second decision about the same run. The first decision stays, so the error is ignored.
+            // `cron::run` refuses a second decision about the same run. The first decision stays, so the
+            // error is ignored.
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Move(step) => {
                 volume_moves::advance(state, at, step);
@@ -143,7 +145,8 @@ impl PlanContext {
         })
     }
 
-    /// Counts a new task in its slot, or returns false if the slot is full. A slot holds two tasks only if `step.start_first` is set.
+    /// Counts a new task in its slot, or returns false if the slot is full. A slot holds two tasks only if
+    /// `step.start_first` is set.
     fn try_reserve_slot(&mut self, step: &CreateTask) -> bool {
         let count = self
             .slots(&step.service_id)
@@ -170,7 +173,8 @@ fn slot_key(task: &Task) -> (u64, String) {
     (task.slot, node_id.to_string())
 }
 
-/// Creates a task unless its slot is full. A slot therefore never has two tasks that should run, except during a start-first update.
+/// Creates a task unless its slot is full. A slot therefore never has two tasks that should run, except
+/// during a start-first update.
 fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context: &mut PlanContext) {
     let Some(service) = state.services.get(&step.service_id).cloned() else {
         return;

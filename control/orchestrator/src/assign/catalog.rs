@@ -168,7 +168,8 @@ impl Catalog {
         }
     }
 
-    /// Returns a view of the peers that a node with this digest has cached ([`Assignments::kept_peers`]). Returns `None` if the catalog does not recognize the digest.
+    /// Returns a view of the peers that a node with this digest has cached ([`Assignments::kept_peers`]).
+    /// Returns `None` if the catalog does not recognize the digest.
     pub fn cached_peers(&self, digest: &[u8]) -> Option<View> {
         let mut candidates = [&self.peers].into_iter().chain(&self.initial_peers);
         Some(View {
@@ -335,7 +336,8 @@ impl Catalog {
         };
     }
 
-    /// Replaces the endpoints of a task or attachment with `endpoints`. `networks` lists both its old and its new networks.
+    /// Replaces the endpoints of a task or attachment with `endpoints`. `networks` lists both its old and its
+    /// new networks.
     fn put_endpoints<'a>(
         &mut self,
         id: &str,
@@ -388,7 +390,8 @@ impl Catalog {
         }
     }
 
-    /// Recomputes the state that depends on all tasks and attachments of a node. Adds to `networks` each network whose set of WireGuard peers changes.
+    /// Recomputes the state that depends on all tasks and attachments of a node. Adds to `networks` each
+    /// network whose set of WireGuard peers changes.
     fn update_host(&mut self, new: &ClusterState, id: &str, networks: &mut BTreeSet<String>) {
         let exists = new.nodes.contains_key(id);
         let mut host = self.hosts.remove(id).unwrap_or_default();
@@ -415,7 +418,8 @@ impl Catalog {
     }
 }
 
-/// Records whether a node hosts the network `id`. Adds the network to `dirty` if its nodes now need different WireGuard keys.
+/// Records whether a node hosts the network `id`. Adds the network to `dirty` if its nodes now need different
+/// WireGuard keys.
 fn set_host(
     networks: &mut Records<NetworkAssignments>,
     id: &str,

@@ -47,7 +47,8 @@ impl Peers {
         true
     }
 
-    /// See [`skep_model::AssignmentsMessage::peers_digest`]. The digest excludes WireGuard keys, because each node receives different keys.
+    /// See [`skep_model::AssignmentsMessage::peers_digest`]. The digest excludes WireGuard keys, because each
+    /// node receives different keys.
     pub(super) fn digest(&self) -> [u8; 16] {
         self.sum.to_le_bytes()
     }

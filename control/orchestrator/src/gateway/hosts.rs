@@ -100,11 +100,14 @@ impl<'a> HostIndex<'a> {
         hosts.collect()
     }
 
-    /// Finds a service by its full name, ignoring aliases. `source_networks` and `stack` belong to the labelled service.
+    /// Finds a service by its full name, ignoring aliases. `source_networks` and `stack` belong to the
+    /// labelled service.
     ///
-    /// The found service may be on any network. In two cases, however, it must be on one of the `source_networks`:
+    /// The found service may be on any network. In two cases, however, it must be on one of the
+    /// `source_networks`:
     /// - The name has the form `NAME.NETWORK`, which could also be a host outside of the swarm.
-    /// - The labelled service is in a stack, but the found service is not. The name could then mean a future service of that stack.
+    /// - The labelled service is in a stack, but the found service is not. The name could then mean a future
+    ///   service of that stack.
     fn find_by_full_name(&self, name: &str, source_networks: &[&str], stack: &str) -> Option<HostResolution> {
         let services = self.services.get_or_init(|| {
             let services = self.state.services.values();
@@ -282,7 +285,8 @@ pub(super) fn hosts_in_labels(labels: &Labels) -> impl Iterator<Item = String> {
     addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
 }
 
-/// Lists all ways to split a name, in the same order as `dns/src/core/lookup.rs`. The unsplit name is first, then each split from the right.
+/// Lists all ways to split a name, in the same order as `dns/src/core/lookup.rs`. The unsplit name is first,
+/// then each split from the right.
 pub(super) fn name_splits(name: &str) -> Vec<NameSplit<'_>> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let split = name

@@ -8,14 +8,16 @@ use skep_model::Task;
 
 use crate::state::ClusterState;
 
-/// Each node tests this many preceding nodes and this many following nodes, in the order of node indexes. It also tests all managers.
+/// Each node tests this many preceding nodes and this many following nodes, in the order of node indexes. It
+/// also tests all managers.
 const NEIGHBOURS_PER_SIDE: usize = 10;
 
 pub const CUT_OFF_WARNING: &str =
     "overlay networks do not work between it and most other nodes: it gets no new tasks that need one";
 pub const SPLIT_WARNING: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect says why)";
 
-/// Returns the nodes that the node with index `local` tests. A worker tests its neighbours and all managers. A manager tests all nodes. If A tests B, then B also tests A.
+/// Returns the nodes that the node with index `local` tests. A worker tests its neighbours and all managers.
+/// A manager tests all nodes. If A tests B, then B also tests A.
 pub fn test_peers(local: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
     let mut peers: BTreeSet<u32> = if managers.contains(&local) {
         nodes.clone()
@@ -37,7 +39,8 @@ pub fn test_peers(local: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -
     peers
 }
 
-/// Returns the nodes directly before and after `local` in index order, wrapping around at the ends. Both are among its [`test_peers`].
+/// Returns the nodes directly before and after `local` in index order, wrapping around at the ends. Both are
+/// among its [`test_peers`].
 pub fn neighbours(local: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     let after = nodes.range(local + 1..).next().or(nodes.first());
     let before = nodes.range(..local).next_back().or(nodes.last());
@@ -45,7 +48,9 @@ pub fn neighbours(local: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     near.filter(|node| *node != local).collect()
 }
 
-/// Returns each ready node whose `is_isolated` flag must change, with the new value. `reports` has one entry for each reporting node, by id. The entry lists the indexes of the unreachable nodes. A node's flag changes only after test results are known for at least half of its [`test_peers`].
+/// Returns each ready node whose `is_isolated` flag must change, with the new value. `reports` has one entry
+/// for each reporting node, by id. The entry lists the indexes of the unreachable nodes. A node's flag
+/// changes only after test results are known for at least half of its [`test_peers`].
 pub fn cut_off_changes(
     state: &ClusterState,
     reports: &BTreeMap<String, BTreeSet<u32>>,
@@ -88,7 +93,8 @@ fn is_cut_off(node: u32, peers: &BTreeSet<u32>, reports: &BTreeMap<u32, &BTreeSe
     (2 * tested >= peers.len()).then_some(2 * broken > peers.len())
 }
 
-/// Whether most nodes seem to be cut off. The scheduler then ignores `is_isolated`, because no single node is at fault and tasks must run somewhere.
+/// Whether most nodes seem to be cut off. The scheduler then ignores `is_isolated`, because no single node is
+/// at fault and tasks must run somewhere.
 pub fn is_split(state: &ClusterState) -> bool {
     let cut_off = state.ready_nodes().filter(|node| node.is_isolated).count();
     cut_off > 0 && 2 * cut_off > state.ready_nodes().count()

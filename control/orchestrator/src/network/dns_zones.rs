@@ -30,7 +30,8 @@ const STACK_LABEL: &str = "com.docker.stack.namespace";
 pub struct ZoneServerStatus {
     /// The addresses on which the node currently serves the zones.
     pub addresses: Vec<IpAddr>,
-    /// The reasons why the node cannot serve on other addresses, such as "port 53/udp of 192.0.2.1 is taken by dnsmasq (pid 812)".
+    /// The reasons why the node cannot serve on other addresses, such as "port 53/udp of 192.0.2.1 is taken
+    /// by dnsmasq (pid 812)".
     pub obstacles: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Decides which services accept IPv6 clients on their published ports (`skep.ingress.ipv6`), and which IPv6 addresses their tasks use.
+//! Decides which services accept IPv6 clients on their published ports (`skep.ingress.ipv6`), and which IPv6
+//! addresses their tasks use.
 //!
 //! Docker cannot add a subnet to a network that has containers. So if the ingress network has no IPv6 subnet,
 //! a task's IPv6 address is derived from its IPv4 address, and `agent/network/src/ingress_ipv6.rs` adds it to

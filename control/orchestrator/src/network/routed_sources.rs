@@ -14,7 +14,8 @@ use crate::state::{ClusterState, node_name};
 pub const LABEL: &str = "skep.network.sources";
 /// The data plane holds at most this many networks per endpoint.
 pub const MAX_NETWORKS: usize = 16;
-/// Ranges that are not allowed as sources (RFC 6890): "this network", loopback, link-local (which contains the resolver's address), and everything from multicast upwards.
+/// Ranges that are not allowed as sources (RFC 6890): "this network", loopback, link-local (which contains
+/// the resolver's address), and everything from multicast upwards.
 const RESERVED_RANGES: [Ipv4Net; 4] = [
     Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8),
     Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8),
@@ -71,7 +72,8 @@ pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>
     Ok(sources)
 }
 
-/// Checks a service's label. An unchanged label is always accepted, so that an overlapping network that was created later does not block updates. Nodes report such an overlap.
+/// Checks a service's label. An unchanged label is always accepted, so that an overlapping network that was
+/// created later does not block updates. Nodes report such an overlap.
 pub fn check_service(
     state: &ClusterState,
     spec: &ServiceSpec,

@@ -72,7 +72,8 @@ fn constraints_of(spec: &TaskSpec) -> &[String] {
     spec.placement.as_ref().map_or(&[], |p| &p.constraints)
 }
 
-/// Lists the assigned, unfinished tasks that should run and have a reservation or a constraint. The oldest task comes first.
+/// Lists the assigned, unfinished tasks that should run and have a reservation or a constraint. The oldest
+/// task comes first.
 fn oldest_first<'a>(round: &Round<'a, '_>, services: &Services<'a>) -> Vec<&'a Task> {
     let needs_check = |task: &&Task| {
         should_run(task)

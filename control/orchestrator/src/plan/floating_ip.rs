@@ -128,7 +128,8 @@ impl Ranking<'_> {
         self.candidates.all.iter().any(|n| n.index == node)
     }
 
-    /// Returns the highest-ranked node that is still eligible to be first. Under the current ranking, that node is the address's active node.
+    /// Returns the highest-ranked node that is still eligible to be first. Under the current ranking, that
+    /// node is the address's active node.
     fn current_primary(&self) -> Option<u32> {
         let mut owners = self.address.owners.iter().copied();
         owners.find(|owner| self.may_be_first(*owner))
@@ -149,7 +150,9 @@ impl Ranking<'_> {
         self.owners = first.into_iter().chain(preferred).chain(others).collect();
     }
 
-    /// Appends the remaining candidates to the ranking. Nodes that may be ranked first precede the others. The second node takes over when the first node dies. So addresses with the same first node get different second nodes, if possible.
+    /// Appends the remaining candidates to the ranking. Nodes that may be ranked first precede the others.
+    /// The second node takes over when the first node dies. So addresses with the same first node get
+    /// different second nodes, if possible.
     fn append_candidates(&mut self, secondary_counts: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;

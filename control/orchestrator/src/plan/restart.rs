@@ -63,13 +63,15 @@ pub fn should_restart(task: &Task, slot: &[&Task]) -> bool {
     (restarted.count() as u64) < max_attempts
 }
 
-/// Whether `task` counts as an earlier restart attempt for `other`. It does if it failed and has the same spec and job run.
+/// Whether `task` counts as an earlier restart attempt for `other`. It does if it failed and has the same
+/// spec and job run.
 pub fn is_attempt(task: &Task, other: &Task) -> bool {
     let is_same = task.spec_version == other.spec_version && task.job_iteration == other.job_iteration;
     is_same && is_counted(task)
 }
 
-/// Whether the task's failure counts as a restart attempt. Failures in the start-up period of an imported service do not count.
+/// Whether the task's failure counts as a restart attempt. Failures in the start-up period of an imported
+/// service do not count.
 fn is_counted(task: &Task) -> bool {
     task.failed_at != 0 && task.failed_at >= task.startup_until
 }

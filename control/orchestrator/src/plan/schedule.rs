@@ -61,7 +61,9 @@ pub(super) fn schedule<'a>(
     }
 }
 
-/// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest group comes first. Tasks whose volumes or data nodes differ are put in separate groups, because they may fit different nodes.
+/// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest
+/// group comes first. Tasks whose volumes or data nodes differ are put in separate groups, because they may
+/// fit different nodes.
 fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>> {
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     let mut group_indexes = BTreeMap::new();

@@ -28,7 +28,8 @@ pub enum DirtyServices<'a> {
 }
 
 impl SkipCache {
-    /// Precomputes the node loads for the state that is planned next. Without this call, both the planner and [`SkipCache::record`] compute them.
+    /// Precomputes the node loads for the state that is planned next. Without this call, both the planner and
+    /// [`SkipCache::record`] compute them.
     pub fn prepare(&mut self, state: &ClusterState) {
         self.loads = self.loads.updated(state);
     }
@@ -52,7 +53,8 @@ impl SkipCache {
         self.state = Some(state);
     }
 
-    /// Whether a node may still be overbooked after this step. `constraint_enforcer.rs` adds up a node's reservations only after a node has changed, and it ignores the tasks that the same round starts.
+    /// Whether a node may still be overbooked after this step. `constraint_enforcer.rs` adds up a node's
+    /// reservations only after a node has changed, and it ignores the tasks that the same round starts.
     fn needs_recount(&self, state: &ClusterState, action: &TaskAction) -> bool {
         let has_changed = |node: &Arc<Node>| {
             let before = self.state.as_ref().and_then(|before| before.nodes.get(&node.id));
@@ -172,7 +174,8 @@ fn has_same_settings(before: &ClusterState, after: &ClusterState) -> bool {
     cluster && networks.all(|(_, old, _)| old.is_none())
 }
 
-/// The service whose planning produced this step. `None` if the step comes from a planner that never skips services.
+/// The service whose planning produced this step. `None` if the step comes from a planner that never skips
+/// services.
 fn service_of<'a>(state: &'a ClusterState, action: &'a TaskAction) -> Option<&'a String> {
     match action {
         TaskAction::Create(step) => Some(&step.service_id),

@@ -46,7 +46,8 @@ fn max_attempts(service: &Service) -> u64 {
     policy.map_or(0, |p| p.max_attempts)
 }
 
-/// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or is on a node that is down. If that node comes back, its first assignments make it stop the container.
+/// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or
+/// is on a node that is down. If that node comes back, its first assignments make it stop the container.
 fn delete_removed(round: &mut Round, slot: &[&Task]) {
     for task in slot
         .iter()
@@ -96,7 +97,8 @@ fn prune_history<'a>(
             return;
         }
         let is_new = update != 0 && update == task.update;
-        // A completed job task normally stays as the record that its slot is done. It may be removed if it belongs to an earlier run of the job.
+        // A completed job task normally stays as the record that its slot is done. It may be removed if it
+        // belongs to an earlier run of the job.
         let is_done = is_completed(task) && task.job_iteration != service.job.map(|job| job.iteration);
         let is_history = is_done || !should_run(task) && (has_ended(task) || !is_assigned(task));
         if is_new || !is_history || task.desired_state >= TaskState::Remove as i32 {

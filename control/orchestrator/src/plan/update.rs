@@ -36,7 +36,9 @@ use crate::task_diff::is_up_to_date;
 /// delay plus this margin.
 const MONITOR_MARGIN: Nanos = 1_000_000_000;
 
-/// With `start-first`, the update waits at most this long for an old task to end before it replaces the next task. The update waits because the tables of published ports can hold only one draining task. A second draining task would lose its recent connections.
+/// With `start-first`, the update waits at most this long for an old task to end before it replaces the next
+/// task. The update waits because the tables of published ports can hold only one draining task. A second
+/// draining task would lose its recent connections.
 const MAX_DRAIN_WAIT: Nanos = 5_000_000_000;
 
 /// The state of a service's update during one planning round. The planner builds this struct even if no

@@ -156,7 +156,8 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
         .or_else(|| group.unschedulable_reason(to, &[]))
 }
 
-/// Replaces each task that uses the volumes, regardless of its restart policy. A job that started just before this phase is allowed to finish.
+/// Replaces each task that uses the volumes, regardless of its restart policy. A job that started just before
+/// this phase is allowed to finish.
 fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [String]) {
     let state = round.state;
     for task in local::live_users(state, node_id, names)
@@ -171,7 +172,8 @@ fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [Strin
             .filter(|other| other.service_id == task.service_id && slot_key_of(other) == slot_key_of(task))
             .collect();
         round.set_desired_state(task, TaskState::Shutdown);
-        // During an update with `start-first`, a slot has two tasks that should run. The slot needs only one new task.
+        // During an update with `start-first`, a slot has two tasks that should run. The slot needs only one
+        // new task.
         let has_successor = |other: &&Task| {
             should_run(other) && other.id != task.id && !round.touched.contains(other.id.as_str())
         };

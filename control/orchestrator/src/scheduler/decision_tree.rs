@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 pub struct NodeRank {
     /// Recent failures of the service on the node.
     pub penalty: usize,
-    /// If the service uses `binpack`, this is the unreserved share of the node's resources. For other services it is 0.
+    /// If the service uses `binpack`, this is the unreserved share of the node's resources. For other
+    /// services it is 0.
     pub free_share: u64,
     pub service_tasks: usize,
     pub tasks: usize,

@@ -113,7 +113,8 @@ pub struct TaskFilters<'a> {
     unpinned_on: Option<&'a str>,
     data: DataPlacement<'a>,
     state: &'a ClusterState,
-    /// Whether the task must avoid nodes that are cut off. Computed lazily when the first such node is checked, because the result depends on all nodes.
+    /// Whether the task must avoid nodes that are cut off. Computed lazily when the first such node is
+    /// checked, because the result depends on all nodes.
     avoids_cut_off: OnceCell<bool>,
     penalties: Option<&'a BTreeMap<&'a str, usize>>,
 }

@@ -97,7 +97,8 @@ impl Loads {
     }
 }
 
-/// Whether two versions of a task put the same load on a node (see [`NodeInfo::add`]). Most changes of a task affect only its status.
+/// Whether two versions of a task put the same load on a node (see [`NodeInfo::add`]). Most changes of a task
+/// affect only its status.
 fn has_same_load(old: &Task, new: &Task) -> bool {
     (&old.node_id, &old.service_id, &old.generic, &old.ports)
         == (&new.node_id, &new.service_id, &new.generic, &new.ports)

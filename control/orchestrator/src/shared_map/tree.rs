@@ -4,13 +4,15 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-/// A branch with more than this many links is split. A write copies one branch for each level, so narrow branches make writes cheap.
+/// A branch with more than this many links is split. A write copies one branch for each level, so narrow
+/// branches make writes cheap.
 const MAX_CHILDREN: usize = 16;
 
 /// The leading bytes of a key, as integers.
 pub type Prefix = (u64, u64);
 
-/// A map key. A search compares the prefixes, which are contiguous in memory. It reads a key only if the prefixes are equal.
+/// A map key. A search compares the prefixes, which are contiguous in memory. It reads a key only if the
+/// prefixes are equal.
 pub trait Key: Ord {
     /// A smaller key must not have a greater prefix. A key and its borrowed form must have the same prefix.
     fn prefix(&self) -> Prefix;

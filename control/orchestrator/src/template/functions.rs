@@ -160,7 +160,8 @@ fn slice(arguments: &[Value]) -> Result<Value, String> {
     Ok(Value::Text(substring.to_string()))
 }
 
-/// Implements the comparison functions. With more than two arguments, `eq` is true if the first argument equals any of the others.
+/// Implements the comparison functions. With more than two arguments, `eq` is true if the first argument
+/// equals any of the others.
 fn compare(name: &str, arguments: &[Value]) -> Result<bool, String> {
     use std::cmp::Ordering;
     let Some((first, others)) = arguments.split_first().filter(|(_, others)| !others.is_empty()) else {

@@ -2,7 +2,10 @@
 //! `skep volume` commands. One node executes each job (`agent/volume/src/backups/`), and reports its result
 //! (`apply/volume_backups.rs`).
 //!
-//! A restore is the only job that stops tasks. Its node first downloads the data next to the volume, while the tasks keep running. The node's report then starts the phase `Swapping`: the planner stops the tasks (`plan/volume_moves.rs`), and new tasks are kept off the node (`excluded_nodes` in `local.rs`). The node swaps the data, and its final report lets the tasks start.
+//! A restore is the only job that stops tasks. Its node first downloads the data next to the volume, while
+//! the tasks keep running. The node's report then starts the phase `Swapping`: the planner stops the tasks
+//! (`plan/volume_moves.rs`), and new tasks are kept off the node (`excluded_nodes` in `local.rs`). The node
+//! swaps the data, and its final report lets the tasks start.
 
 pub mod assignments;
 pub mod policy;

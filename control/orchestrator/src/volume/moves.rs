@@ -24,7 +24,8 @@ struct VolumeUser {
     volumes: BTreeSet<String>,
 }
 
-/// The tasks whose data is on one node. These are the live tasks on the node, and the newest task of each slot that is waiting or has finished.
+/// The tasks whose data is on one node. These are the live tasks on the node, and the newest task of each
+/// slot that is waiting or has finished.
 pub struct VolumeUsers<'a> {
     state: &'a ClusterState,
     node_id: &'a str,
@@ -101,7 +102,8 @@ impl<'a> VolumeUsers<'a> {
         real.flat_map(|user| &user.volumes).map(String::as_str).collect()
     }
 
-    /// The labelled directories that services use on the node. Includes the directories of services without tasks, because their data could be on this node.
+    /// The labelled directories that services use on the node. Includes the directories of services without
+    /// tasks, because their data could be on this node.
     pub fn dirs(&self) -> BTreeSet<&str> {
         let all = self
             .users
@@ -165,7 +167,8 @@ fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<Stri
     names
 }
 
-/// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. The service's data could be on any node, but its volumes still belong together.
+/// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. The
+/// service's data could be on any node, but its volumes still belong together.
 fn placeholder_task(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
     if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
         return None;
@@ -271,7 +274,8 @@ impl MoveGroup<'_> {
         })
     }
 
-    /// Returns the reason why the node `to` cannot take the volumes and their tasks, or `None` if it can. `earlier` lists other groups that will move to the same node.
+    /// Returns the reason why the node `to` cannot take the volumes and their tasks, or `None` if it can.
+    /// `earlier` lists other groups that will move to the same node.
     ///
     /// A node that has not reported to a new leader yet is not refused. The planner waits for such a node.
     pub fn unschedulable_reason(&self, to: &Node, earlier: &[&MoveGroup]) -> Option<String> {
@@ -284,7 +288,8 @@ impl MoveGroup<'_> {
         let names = Vec::from_iter(self.volumes.iter().cloned());
         let on_target = users.group(&names);
         let mut on_target = on_target.tasks.iter().chain(&on_target.undeclared_users);
-        // A task on the target that only waits for one of these volumes is no conflict, because it has no data of that name.
+        // A task on the target that only waits for one of these volumes is no conflict, because it has no
+        // data of that name.
         let is_waiting = |task: &Task| {
             let records = lookup::slot_volumes(state, task);
             !local::is_live(task) && records.iter().any(|record| record.node_id == self.node_id)

@@ -53,7 +53,8 @@ pub fn written_by(state: &ClusterState, task: &Task) -> BTreeSet<String> {
         .collect()
 }
 
-/// Whether the task uses one of these volumes, on any node. A bind mount counts even without the label `skep.volume.folders`, because a deployment may remove the label in the middle of a move.
+/// Whether the task uses one of these volumes, on any node. A bind mount counts even without the label
+/// `skep.volume.folders`, because a deployment may remove the label in the middle of a move.
 pub fn uses(state: &ClusterState, task: &Task, volumes: &[String]) -> bool {
     let is_moved = |source: &str| volumes.iter().any(|dir| bind_mounts::is_within(source, dir));
     task_volumes(state, task)
@@ -245,7 +246,9 @@ pub struct NodeExclusion {
 
 /// Returns the nodes on which the task would find partial or stale data.
 ///
-/// Both nodes of a move are excluded from the moment its tasks stop until its outcome is decided. After that, the node with the invalid copy stays excluded until it reports that the copy has been set aside or removed. A node is also excluded while a restore swaps the task's data there.
+/// Both nodes of a move are excluded from the moment its tasks stop until its outcome is decided. After that,
+/// the node with the invalid copy stays excluded until it reports that the copy has been set aside or
+/// removed. A node is also excluded while a restore swaps the task's data there.
 pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
     let mut exclusions = Vec::new();
     let mut exclude = |node_id: &String, text: String| {

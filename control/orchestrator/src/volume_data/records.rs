@@ -1,6 +1,7 @@
 //! Decides which data a task starts on. The rule:
 //!
-//! A task never starts on empty or older data while newer data of that volume is known, unless a user or the failover label allows it.
+//! A task never starts on empty or older data while newer data of that volume is known, unless a user or the
+//! failover label allows it.
 //!
 //! Each volume has an id and a generation, like DRBD's generation identifiers. The managers store both in a
 //! [`VolumeRecord`](skep_model::VolumeRecord), and the node stores them in a marker beside the data.

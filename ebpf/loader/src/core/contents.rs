@@ -48,7 +48,9 @@ macro_rules! contents {
 }
 content_maps!(contents);
 
-/// Computes the desired contents. `actual` has the endpoints that are in the kernel now. A task that has left its service keeps the VIP while both the task and the VIP exist, so that replies of draining flows are still translated. `macs` has the MAC addresses of the interfaces of floating IPs.
+/// Computes the desired contents. `actual` has the endpoints that are in the kernel now. A task that has left
+/// its service keeps the VIP while both the task and the VIP exist, so that replies of draining flows are
+/// still translated. `macs` has the MAC addresses of the interfaces of floating IPs.
 pub fn contents(
     tables: &Tables,
     actual: &BTreeMap<EndpointKey, EndpointValue>,
@@ -125,7 +127,9 @@ fn network_order(address: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(address.octets())
 }
 
-/// Builds the contents of `OWN_ADDRESSES`. A floating IP overrides an equal uplink address, because the active node also has the floating IP on its interface. An interface without an entry in `macs` is missing, so the node cannot become active for that floating IP.
+/// Builds the contents of `OWN_ADDRESSES`. A floating IP overrides an equal uplink address, because the
+/// active node also has the floating IP on its interface. An interface without an entry in `macs` is missing,
+/// so the node cannot become active for that floating IP.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
     let multihomed = if tables.uplinks.len() > 1 {
         OWN_MULTIHOMED

@@ -1,7 +1,9 @@
 //! Decides when the table of established flows is full, and which flows are then evicted. `datapath/flows.rs`
 //! removes them.
 //!
-//! Flows to published ports are evicted before all others, as long as they fill more than half of the table. A flow between containers is evicted only to free space for another flow between containers. Within either kind, flows are evicted in this order:
+//! Flows to published ports are evicted before all others, as long as they fill more than half of the table.
+//! A flow between containers is evicted only to free space for another flow between containers. Within either
+//! kind, flows are evicted in this order:
 //!
 //! 1. UDP flows from outside that exceed an eighth of the table, because anybody can forge them by the
 //!    million.

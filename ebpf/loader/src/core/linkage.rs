@@ -14,7 +14,8 @@ const FUNCTION: u32 = 12;
 /// Bytes at the start of each type: its name, its kind with a count, and a size or another type.
 const HEADER_LEN: usize = 12;
 
-/// Returns a copy of `object` in which each function that takes a pointer is static. Returns `None` if the object's BTF cannot be read.
+/// Returns a copy of `object` in which each function that takes a pointer is static. Returns `None` if the
+/// object's BTF cannot be read.
 pub fn without_global_contexts(object: &[u8]) -> Option<Vec<u8>> {
     let types = types(object)?;
     // The ids of types begin at 1.

@@ -26,7 +26,8 @@ impl FreeList {
         Self { free }
     }
 
-    /// Takes `length` slots and returns the first. The smallest gap that fits is used, so that large gaps are not fragmented.
+    /// Takes `length` slots and returns the first. The smallest gap that fits is used, so that large gaps are
+    /// not fragmented.
     pub fn take(&mut self, length: u32) -> Option<u32> {
         if length == 0 {
             return Some(0);

@@ -12,7 +12,8 @@ use skep_ebpf_common::{
 
 use crate::core::rows::{self, Candidate};
 
-/// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its routes for as long as flow searches may still reach that node.
+/// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its
+/// routes for as long as flow searches may still reach that node.
 pub const ROUTE_TTL_S: u32 = 2 * SETTLE_TIME_S;
 
 /// The key of a flow's route, with `dedicated` unset. Returns `None` for a flow that must not create state on
@@ -33,7 +34,8 @@ pub fn route_key(key: &FlowKey, value: &FlowValue) -> Option<RouteKey> {
     })
 }
 
-/// Whether a route has expired. `mark` is the value of `MARKS` for the route's node, or 0. A node cannot announce while its agent is down, so its routes do not expire during that time.
+/// Whether a route has expired. `mark` is the value of `MARKS` for the route's node, or 0. A node cannot
+/// announce while its agent is down, so its routes do not expire during that time.
 pub fn is_expired(route: &RouteValue, mark: u32, now_s: u32) -> bool {
     now_s > route.announced_s + ROUTE_TTL_S && mark != MARK_SILENT && now_s >= mark
 }
@@ -60,9 +62,11 @@ impl Service {
         }
     }
 
-    /// Builds the announcements for a flow of the local task with the address `task`, each with its receiver. Returns none unless the flow is displaced.
+    /// Builds the announcements for a flow of the local task with the address `task`, each with its receiver.
+    /// Returns none unless the flow is displaced.
     ///
-    /// The receivers are the nodes that a packet may reach first: the nodes in the row that rank above this node. This node also needs a route if the row does not list the task.
+    /// The receivers are the nodes that a packet may reach first: the nodes in the row that rank above this
+    /// node. This node also needs a route if the row does not list the task.
     pub fn announcements(
         &mut self,
         port: &PublishedValue,

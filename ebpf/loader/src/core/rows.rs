@@ -9,7 +9,8 @@ pub use skep_ebpf_common::ranking::Candidate;
 use skep_ebpf_common::ranking::Ranking;
 use skep_ebpf_common::{NO_TASK, Row};
 
-/// The version of the algorithm that ranks tasks. Any change to the algorithm needs a new number, because nodes must agree on every row.
+/// The version of the algorithm that ranks tasks. Any change to the algorithm needs a new number, because
+/// nodes must agree on every row.
 pub const ALGORITHM: u32 = 1;
 /// Bounds of `rows_log2`.
 pub const ROWS_LOG2: std::ops::RangeInclusive<u8> = 4..=14;

@@ -13,7 +13,8 @@ use skep_ebpf_common::{MAX_ROWS, MAX_TASKS, NO_ROWS, PublishedValue, TaskValue};
 use crate::core::published::{Group, RowInputs};
 use crate::core::regions::FreeList;
 
-/// The max number of rows that current tables may use. The rest is reserved for new tables, which are written beside the old ones.
+/// The max number of rows that current tables may use. The rest is reserved for new tables, which are written
+/// beside the old ones.
 const MAX_ROWS_IN_USE: u32 = MAX_ROWS / 4 * 3;
 
 /// The lists and tables that are in the arrays, each with its first slot.
@@ -53,7 +54,8 @@ pub struct SlotAllocator<'a> {
 }
 
 impl<'a> SlotAllocator<'a> {
-    /// Creates the allocator for one sync. `actual` has the ports in the kernel, whose slots must not be reused. `groups` is the desired state.
+    /// Creates the allocator for one sync. `actual` has the ports in the kernel, whose slots must not be
+    /// reused. `groups` is the desired state.
     pub fn new<'b>(
         mut written: ArrayContents,
         actual: impl Iterator<Item = &'b PublishedValue> + Clone,
@@ -108,7 +110,8 @@ impl<'a> SlotAllocator<'a> {
     }
 }
 
-/// Chooses the tables that get space. Prefers the tables with the most tasks, and then tables that are already written. A service with a single task needs no table.
+/// Chooses the tables that get space. Prefers the tables with the most tasks, and then tables that are
+/// already written. A service with a single task needs no table.
 fn choose<'a>(groups: &'a [Group<'_>], written: &ArrayContents) -> BTreeSet<&'a RowInputs> {
     let all = groups.iter().map(|group| &group.ranked);
     let all: BTreeSet<&RowInputs> = all.filter(|ranked| ranked.candidates.len() > 1).collect();

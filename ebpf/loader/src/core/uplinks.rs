@@ -1,4 +1,5 @@
-//! Lists the interfaces that get the program `from_uplink`, and builds the map entries that describe each interface's kind.
+//! Lists the interfaces that get the program `from_uplink`, and builds the map entries that describe each
+//! interface's kind.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
-//! Records in the eBPF maps which nodes are dead, which nodes run without their agent, and which node is active for each floating IP. The probe thread writes these changes at once, without a full sync of the tables.
+//! Records in the eBPF maps which nodes are dead, which nodes run without their agent, and which node is
+//! active for each floating IP. The probe thread writes these changes at once, without a full sync of the
+//! tables.
 
 use std::net::IpAddr;
 
@@ -44,7 +46,8 @@ impl Datapath {
 }
 
 impl Liveness {
-    /// Marks a node as dead or alive. Lookups skip a dead node's tasks, and its flows are refused. Marks outlive the agent, so the caller must clear each mark in [`Liveness::marked`] that no probe confirms.
+    /// Marks a node as dead or alive. Lookups skip a dead node's tasks, and its flows are refused. Marks
+    /// outlive the agent, so the caller must clear each mark in [`Liveness::marked`] that no probe confirms.
     ///
     /// # Errors
     /// When the map cannot be written.
@@ -82,7 +85,9 @@ impl Liveness {
         Ok(nodes.filter(is_marked).collect())
     }
 
-    /// Records the active node of a floating IP, if it is known. The address's replies leave through that node. This node answers ARP for the address until `until_ns` (see [`Datapath::monotonic_ns`]). Repeat the call within [`skep_ebpf_common::HOLDER_TTL_S`], or replies fall back to their flow's entry node.
+    /// Records the active node of a floating IP, if it is known. The address's replies leave through that
+    /// node. This node answers ARP for the address until `until_ns` (see [`Datapath::monotonic_ns`]). Repeat
+    /// the call within [`skep_ebpf_common::HOLDER_TTL_S`], or replies fall back to their flow's entry node.
     ///
     /// # Errors
     /// When the map cannot be written.
@@ -105,7 +110,8 @@ impl Liveness {
         )?)
     }
 
-    /// Like [`Self::set_active_node`], for the time when the network may still route the address to another node. Each reply then leaves through the node that received the client's last packet.
+    /// Like [`Self::set_active_node`], for the time when the network may still route the address to another
+    /// node. Each reply then leaves through the node that received the client's last packet.
     ///
     /// # Errors
     /// When the map cannot be written.

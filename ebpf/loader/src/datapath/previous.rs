@@ -38,7 +38,8 @@ impl PreviousLayout {
         Ok(found)
     }
 
-    /// The hook of the old programs. The new programs must use the same hook during the upgrade, so that they run first.
+    /// The hook of the old programs. The new programs must use the same hook during the upgrade, so that they
+    /// run first.
     pub fn hook(&self) -> Hook {
         self.hook
     }

@@ -119,7 +119,8 @@ impl Datapath {
         }))
     }
 
-    /// Overwrites the old list in place, truncating the new list to the old list's length. This is the last resort if the array cannot hold both lists. It ensures that no port keeps removed tasks.
+    /// Overwrites the old list in place, truncating the new list to the old list's length. This is the last
+    /// resort if the array cannot hold both lists. It ensures that no port keeps removed tasks.
     fn overwrite(
         &mut self,
         group: &Group<'_>,

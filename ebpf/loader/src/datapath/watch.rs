@@ -1,4 +1,6 @@
-//! Samples the flows on this node while `skep flows` runs. Loads the sampling programs, reads their samples, and removes the programs again. `ebpf/programs/src/bin/datapath/watch.rs` decides which packets are sampled.
+//! Samples the flows on this node while `skep flows` runs. Loads the sampling programs, reads their samples,
+//! and removes the programs again. `ebpf/programs/src/bin/datapath/watch.rs` decides which packets are
+//! sampled.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};

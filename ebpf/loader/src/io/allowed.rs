@@ -26,7 +26,8 @@ pub struct AllowedSets {
     map: LpmTrie<MapData, AllowedKey, u32>,
     /// The sets that are in the kernel, by set number.
     actual: BTreeMap<u32, BTreeSet<Prefix>>,
-    /// Maps the contents of each set to its number. The keys have their set number cleared, so that equal sets match.
+    /// Maps the contents of each set to its number. The keys have their set number cleared, so that equal
+    /// sets match.
     numbers: BTreeMap<BTreeSet<Prefix>, u32>,
 }
 

@@ -67,7 +67,8 @@ pub fn replace(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result
     }
 }
 
-/// Replaces the program of a pinned link. Returns `false` if there is no pinned link, or if its interface is gone (the kernel returns ENOLINK).
+/// Replaces the program of a pinned link. Returns `false` if there is no pinned link, or if its interface is
+/// gone (the kernel returns ENOLINK).
 fn replace_link(object: &mut Ebpf, path: &Path, point: AttachPoint) -> Result<bool, AttachError> {
     let pinned = match PinnedLink::from_pin(path) {
         Ok(pinned) => pinned,

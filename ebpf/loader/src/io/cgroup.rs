@@ -159,7 +159,8 @@ fn root() -> Result<PathBuf, CgroupError> {
     mounts.lines().find_map(cgroup2_root).ok_or(CgroupError::NoMount)
 }
 
-/// Whether the root of a cgroup2 file system is mounted. Without it, no programs can be attached to the host's own processes.
+/// Whether the root of a cgroup2 file system is mounted. Without it, no programs can be attached to the
+/// host's own processes.
 pub fn has_root() -> bool {
     root().is_ok()
 }

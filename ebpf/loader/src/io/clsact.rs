@@ -20,7 +20,9 @@ use crate::io::object;
 
 const PRIORITY: u16 = 1;
 
-/// The filter's handle: `0x736b65` ("ske") plus one byte for the layout. Filters of two layouts can thus coexist during an upgrade, and the kernel runs the newer filter first. The handle is high because other tools number their handles from 1, and an equal handle would replace their filter.
+/// The filter's handle: `0x736b65` ("ske") plus one byte for the layout. Filters of two layouts can thus
+/// coexist during an upgrade, and the kernel runs the newer filter first. The handle is high because other
+/// tools number their handles from 1, and an equal handle would replace their filter.
 fn handle(pins: &Path) -> TcHandle {
     let last = bpffs::version(pins).map_or(0, |layout| (layout & 0xff) as u16);
     TcHandle::new(0x736b, 0x6500 | last)
@@ -109,7 +111,8 @@ fn keep_attached(link: SchedClassifierLink) {
     std::mem::forget(link);
 }
 
-/// Whether the error means that the filter (ENOENT), the clsact qdisc (EINVAL) or the interface (ENODEV) does not exist.
+/// Whether the error means that the filter (ENOENT), the clsact qdisc (EINVAL) or the interface (ENODEV) does
+/// not exist.
 fn is_gone(error: &ProgramError) -> bool {
     let number = match error {
         ProgramError::NetlinkError(error) | ProgramError::TcError(TcError::NetlinkError(error)) => {

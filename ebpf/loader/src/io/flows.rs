@@ -52,7 +52,8 @@ impl FlowTable {
         self.map.remove(bytes(key))
     }
 
-    /// Moves a flow to the table of established flows, if the flow is still open and that table has space. Returns whether the flow moved.
+    /// Moves a flow to the table of established flows, if the flow is still open and that table has space.
+    /// Returns whether the flow moved.
     pub fn promote(&self, key: &FlowKey, established: &Self) -> Result<bool, RawMapError> {
         let Some(value) = self.get(key)?.filter(is_open) else {
             return Ok(false);
@@ -110,7 +111,9 @@ impl Pressure {
     }
 }
 
-/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow entries have changed, it also needs two converters: one in [`copy_from_layout`], and one in the programs' `flows::adopt`.
+/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow
+/// entries have changed, it also needs two converters: one in [`copy_from_layout`], and one in the programs'
+/// `flows::adopt`.
 pub fn is_readable(layout: u32) -> bool {
     layout == LAYOUT
 }

@@ -34,7 +34,8 @@ struct Update {
 }
 
 fn bpf<T>(command: libc::c_int, attributes: &mut T) -> io::Result<libc::c_long> {
-    // SAFETY: the attributes are a prefix of what the command reads, and outlive the call. The kernel treats the rest as zero.
+    // SAFETY: the attributes are a prefix of what the command reads, and outlive the call. The kernel treats
+    // the rest as zero.
     let result = unsafe {
         libc::syscall(
             libc::SYS_bpf,

@@ -63,7 +63,8 @@ pub fn check(pins: &Path) -> Result<(), MapsError> {
     Ok(())
 }
 
-/// Takes over the maps that open connections depend on from other layouts. A map is taken over only if its keys and values have the same sizes.
+/// Takes over the maps that open connections depend on from other layouts. A map is taken over only if its
+/// keys and values have the same sizes.
 pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
     const SHARED: [&str; 2] = ["DIALED", "ROUTES"];
     for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {

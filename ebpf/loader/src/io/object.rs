@@ -19,7 +19,8 @@ use crate::io::flows::HALF_OPEN;
 use crate::io::netns::{self, CookieError};
 use crate::io::program_cache;
 
-/// The output of `cargo xtask build-ebpf`. It is empty in a debug build if that output is missing: see `build.rs`.
+/// The output of `cargo xtask build-ebpf`. It is empty in a debug build if that output is missing: see
+/// `build.rs`.
 pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT"));
 
 /// The kernel's own type information. The file is missing if the kernel was built without

@@ -21,7 +21,8 @@ const PROGRAM_PREFIX: &str = "program_";
 const STAMP_PREFIX: &str = "build_";
 const TEMPORARY_PREFIX: &str = "lent_";
 
-/// The maps that attached programs use but that have no pin. `WATCH` must not keep a pin, because the kernel clears it only when no handle is left.
+/// The maps that attached programs use but that have no pin. `WATCH` must not keep a pin, because the kernel
+/// clears it only when no handle is left.
 const UNPINNED: [&str; 15] = [
     "BULK",
     "FLOWS_BEFORE",
@@ -77,7 +78,8 @@ pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static
             Err(error) => tracing::warn!(error = %chain(&error), "the eBPF programs are loaded again"),
         }
     }
-    // Remove the programs before the hash, so that no program is ever pinned beside the hash of another build.
+    // Remove the programs before the hash, so that no program is ever pinned beside the hash of another
+    // build.
     with_prefix(pins, PROGRAM_PREFIX)?.try_for_each(|pin| bpffs::remove(&pin))?;
     with_prefix(pins, STAMP_PREFIX)?.try_for_each(|old| bpffs::remove_directory(&old))?;
     bpffs::prepare(&stamp)?;

@@ -50,7 +50,8 @@ pub struct TestPacket<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Pass,
-    /// The packet was redirected. `how` is a `REDIRECT_` value. For tunnels, `vni` and `remote` are the VNI and the outer address.
+    /// The packet was redirected. `how` is a `REDIRECT_` value. For tunnels, `vni` and `remote` are the VNI
+    /// and the outer address.
     Redirect {
         how: u32,
         ifindex: u32,

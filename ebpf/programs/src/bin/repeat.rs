@@ -48,7 +48,8 @@ fn prepare(context: &TcContext) -> Option<()> {
     walk[0] = if next == last { first } else { next + 1 };
     let port = (next as u16).to_be_bytes();
     let skb = context.skb.skb;
-    // SAFETY, here and below: the helpers check the packet's length, and each source buffer has at least the given length.
+    // SAFETY, here and below: the helpers check the packet's length, and each source buffer has at least the
+    // given length.
     unsafe {
         bpf_skb_store_bytes(skb, 0, headers.as_ptr().cast(), HEADERS_LENGTH, 0);
         bpf_skb_store_bytes(skb, offset & 63, port.as_ptr().cast(), 2, 0);

@@ -24,7 +24,8 @@ pub mod phase {
     pub const OTHER_HISTORY: u8 = 5;
     /// The flow is new. The first node of the row that can accept the flow opens it.
     pub const OPEN: u8 = 6;
-    /// Like `OPEN`, but for silent nodes. Their tasks are probably running, but no agent would report a failure.
+    /// Like `OPEN`, but for silent nodes. Their tasks are probably running, but no agent would report a
+    /// failure.
     pub const OPEN_SILENT: u8 = 7;
     /// No node of the row accepted the flow. The first node chooses a task by its own list, which may be
     /// newer.
@@ -44,7 +45,8 @@ pub trait History: Node {
     fn rank(&mut self, version: u32, other: bool) -> bool;
     /// The node in a column of the last ranking, or 0.
     fn ranked_node(&self, column: usize) -> u32;
-    /// Returns the max `Ranking::eviction` over all task records. The last call to `rank` must have been for `version`.
+    /// Returns the max `Ranking::eviction` over all task records. The last call to `rank` must have been for
+    /// `version`.
     fn last_eviction(&mut self, version: u32) -> u32;
 }
 
@@ -156,7 +158,8 @@ fn step_open<N: History>(node: &mut N) {
     }
 }
 
-/// Handles a packet whose search exceeded the rate limit. A TCP packet is dropped: the route will exist when it is retransmitted. A datagram opens a new flow, because otherwise a flood would block all new flows.
+/// Handles a packet whose search exceeded the rate limit. A TCP packet is dropped: the route will exist when
+/// it is retransmitted. A datagram opens a new flow, because otherwise a flood would block all new flows.
 #[inline(always)]
 fn throttle<N: History>(node: &mut N) {
     if node.packet() == Packet::Datagram {

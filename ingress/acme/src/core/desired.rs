@@ -35,7 +35,8 @@ struct StackNames {
     routed: Names,
 }
 
-/// Builds the routing table without backends, which do not affect the names. Returns `None` if the gateway is off.
+/// Builds the routing table without backends, which do not affect the names. Returns `None` if the gateway is
+/// off.
 pub fn routing_table(state: &ClusterState, previous: Option<&Table>) -> Option<Table> {
     let assignments = routes(state);
     let gateway = assignments.gateways.into_values().next()?;
@@ -92,7 +93,8 @@ pub fn desired_certificates(table: &Table) -> Vec<DesiredCertificate> {
     group_by_owner(&stacks)
 }
 
-/// Groups the names into certificates by owner. A name that belongs to several stacks gets a separate certificate.
+/// Groups the names into certificates by owner. A name that belongs to several stacks gets a separate
+/// certificate.
 fn group_by_owner(stacks: &BTreeMap<String, StackNames>) -> Vec<DesiredCertificate> {
     let owners = owners(stacks);
     let mut certificates = Vec::new();
@@ -122,7 +124,8 @@ fn group_by_owner(stacks: &BTreeMap<String, StackNames>) -> Vec<DesiredCertifica
     certificates
 }
 
-/// The owners of each name: the stacks that request it and have a route for it. If no stack has a route, all requesting stacks own it.
+/// The owners of each name: the stacks that request it and have a route for it. If no stack has a route, all
+/// requesting stacks own it.
 fn owners(stacks: &BTreeMap<String, StackNames>) -> BTreeMap<&str, BTreeSet<String>> {
     let routed: BTreeSet<&String> = stacks.values().flat_map(|requested| &requested.routed).collect();
     let mut owners: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();

@@ -34,7 +34,8 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// The readable certificates, except those superseded by a certificate that covers their names and expires later.
+    /// The readable certificates, except those superseded by a certificate that covers their names and
+    /// expires later.
     pub fn newest(&self) -> impl Iterator<Item = (&StoredCertificate, &Certificate)> {
         let by_name = self.by_name();
         self.readable().filter(move |(_, old)| {

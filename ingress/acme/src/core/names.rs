@@ -29,7 +29,8 @@ pub fn from_title(title: &str) -> Names {
     names.map(str::to_string).collect()
 }
 
-/// The name of a secret or config, such as `gateway-shop.example.com-1f0c22ab`. The suffix is a hash of `content`.
+/// The name of a secret or config, such as `gateway-shop.example.com-1f0c22ab`. The suffix is a hash of
+/// `content`.
 pub fn object_name(kind: &str, subject: &str, content: &[u8]) -> String {
     let is_allowed = |character: &char| character.is_ascii_alphanumeric() || "-.".contains(*character);
     let hash = hex::encode(&digest(&SHA256, content).as_ref()[..4]);

@@ -148,7 +148,8 @@ impl<'s, 'a> Planner<'s, 'a> {
         self.is_covered(name, |stored| stored.acme.is_none())
     }
 
-    /// The sets of names that need a new order. Names that are already in one of `orders` are omitted, so that they do not delay the other names.
+    /// The sets of names that need a new order. Names that are already in one of `orders` are omitted, so
+    /// that they do not delay the other names.
     fn unordered(&self, orders: &[&Order]) -> Vec<Names> {
         let taken: BTreeSet<&String> = orders.iter().flat_map(|order| &order.names).collect();
         let sets = self.input.desired.iter().map(|desired| -> Names {
@@ -255,7 +256,8 @@ impl<'s, 'a> Planner<'s, 'a> {
             && (order.progress.is_in_flight() || is_within())
     }
 
-    /// Whether the order may be an early renewal that the server requested. A new leader cannot know that until it has queried the server, so it keeps the order.
+    /// Whether the order may be an early renewal that the server requested. A new leader cannot know that
+    /// until it has queried the server, so it keeps the order.
     fn may_be_renewing(&self, order: &Order, name: &str) -> bool {
         let is_unqueried = |stored: &StoredCertificate| {
             stored.version < order.version

@@ -13,7 +13,8 @@ const BURST_LIMIT: (usize, i64) = (20, 60);
 /// The long-term limit: a number of orders, and the seconds within which they may be sent. Let's Encrypt
 /// allows 300 in three hours.
 const SUSTAINED_LIMIT: (usize, i64) = (250, 3 * 3600);
-/// A stack must leave one order of [`SUSTAINED_LIMIT`] to other stacks for each `ORDERS_PER_RESERVE` orders that it sends. A single stack can thus send 200.
+/// A stack must leave one order of [`SUSTAINED_LIMIT`] to other stacks for each `ORDERS_PER_RESERVE` orders
+/// that it sends. A single stack can thus send 200.
 const ORDERS_PER_RESERVE: usize = 4;
 /// For each order that yields no certificate, a stack must leave this many orders to other stacks. A single
 /// stack can thus fail 84 times.

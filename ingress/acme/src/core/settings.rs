@@ -19,7 +19,8 @@ pub struct Server {
     pub url: String,
     /// The contact address for the account. If empty, the server gets none.
     pub email: String,
-    /// The root certificates (PEM) that verify the server's HTTPS certificate. If `None`, the host's roots are used.
+    /// The root certificates (PEM) that verify the server's HTTPS certificate. If `None`, the host's roots
+    /// are used.
     pub roots: Option<Bytes>,
 }
 

@@ -296,7 +296,8 @@ impl Acme {
         self.validating.remove(url);
     }
 
-    /// The server's suggested renewal window for a certificate, and the seconds until it should be queried again. Returns `None` if the server does not support ARI.
+    /// The server's suggested renewal window for a certificate, and the seconds until it should be queried
+    /// again. Returns `None` if the server does not support ARI.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.

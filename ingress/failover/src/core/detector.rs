@@ -30,7 +30,8 @@ const MAX_ACK_AGE: Duration = Duration::from_secs(3);
 /// A longer gap between two calls means that this node was stopped or starved of CPU. Silence during the gap
 /// does not count against its peers.
 pub const STARVED_AFTER: Duration = Duration::from_millis(250);
-/// How long a report stays valid if this node does not probe the observer that sent it. Observers repeat their reports every second.
+/// How long a report stays valid if this node does not probe the observer that sent it. Observers repeat
+/// their reports every second.
 const REPORT_TTL: Duration = Duration::from_millis(2500);
 /// The silence after which a path fault is reported. It allows for several lost datagrams.
 const PATH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// `CONFIRMED_TTL` applies after this many replies. If the replies are ICMP errors, Linux sends a burst of six and then one per second (`icmp_ratelimit`).
+/// `CONFIRMED_TTL` applies after this many replies. If the replies are ICMP errors, Linux sends a burst of
+/// six and then one per second (`icmp_ratelimit`).
 const MIN_REPLIES: u32 = 4;
 const INITIAL_TTL: Duration = Duration::from_millis(250);
 const CONFIRMED_TTL: Duration = Duration::from_millis(1500);
@@ -46,7 +47,8 @@ impl Hosts {
         replies.up_until = now + ttl;
     }
 
-    /// Assumes that a peer's host is up until the first echo reply can arrive. This is needed for peers that this node does not probe: they get no echo packets until they are marked as dead.
+    /// Assumes that a peer's host is up until the first echo reply can arrive. This is needed for peers that
+    /// this node does not probe: they get no echo packets until they are marked as dead.
     pub fn assume_up(&mut self, peer: u32, now: Duration) {
         let replies = self.replies.entry(peer).or_default();
         replies.up_until = replies.up_until.max(now + INITIAL_TTL);

@@ -20,7 +20,9 @@
 //! address alone, if it can confirm that it is still connected ([`Environment::may_hold`]). If both nodes
 //! hold the address, the lower-ranked node gives up as soon as they reach each other.
 //!
-//! Changing the observers is safe if the majorities of the old and the new set share an observer. It is also safe if the old holder and the new claimant can both reach the same node, because every node adopts the newest configuration (epoch) that it receives.
+//! Changing the observers is safe if the majorities of the old and the new set share an observer. It is also
+//! safe if the old holder and the new claimant can both reach the same node, because every node adopts the
+//! newest configuration (epoch) that it receives.
 //!
 //! - [`observer`] records which node an observer has granted an address to.
 //! - [`owner`] claims an address and hands it over, on a node that may hold it.
@@ -37,9 +39,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::core::detector::FailureDetector;
-use crate::core::held::LeaseStatus;
+use crate::core::lease_status::LeaseStatus;
 use crate::core::message::{Part, Tenure};
-use crate::core::watched::Lease;
+use crate::core::probe_spec::Lease;
 use address::Address;
 pub use environment::{Context, Environment};
 pub use observer::LEASE;

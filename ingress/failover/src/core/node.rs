@@ -1,4 +1,6 @@
-//! Decides what a node sends to its peers, and builds the packets. Changes are sent immediately and repeated. Everything else is sent at regular intervals. `detector.rs` decides which nodes are dead, and `lease.rs` decides which node holds a floating IP.
+//! Decides what a node sends to its peers, and builds the packets. Changes are sent immediately and repeated.
+//! Everything else is sent at regular intervals. `detector.rs` decides which nodes are dead, and `lease.rs`
+//! decides which node holds a floating IP.
 //!
 //! This file combines all of a node's probe logic, with one clock and one outbox.
 
@@ -6,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::detector::{FailureDetector, INTERVAL};
-use super::held::LeaseStatus;
 use super::lease::{Context, Environment, Leases};
+use super::lease_status::LeaseStatus;
 use super::message::part::MAX_NODES;
 use super::message::{MAX_PARTS_LEN, Message, Part};
 use super::path_fault::Silence;
-use super::watched::ProbeSpec;
+use super::probe_spec::ProbeSpec;
 use super::withdrawn::Withdrawn;
 
 /// How often the full state is sent to all peers, even without changes.

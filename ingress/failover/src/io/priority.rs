@@ -29,7 +29,8 @@ pub fn raise() -> Class {
     if real_time == 0 {
         return Class::RealTime;
     }
-    // SAFETY: the arguments are plain integers. On Linux, the nice value is per thread, and 0 is the calling thread.
+    // SAFETY: the arguments are plain integers. On Linux, the nice value is per thread, and 0 is the calling
+    // thread.
     let nice = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, MIN_NICE) };
     if nice == 0 {
         Class::Nice

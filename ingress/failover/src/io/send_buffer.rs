@@ -10,7 +10,8 @@ use std::os::fd::AsFd;
 use nix::errno::Errno;
 use nix::sys::socket::{setsockopt, sockopt};
 
-/// The buffer size in bytes, which the kernel doubles. It is enough for more than 1,000 dead nodes. Memory is used only while datagrams are queued.
+/// The buffer size in bytes, which the kernel doubles. It is enough for more than 1,000 dead nodes. Memory is
+/// used only while datagrams are queued.
 const SIZE: usize = 8 << 20;
 
 /// A process without `CAP_NET_ADMIN` gets at most `net.core.wmem_max`.

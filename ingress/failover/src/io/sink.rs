@@ -1,7 +1,7 @@
 //! Callbacks that run as soon as a node is marked as dead or a floating IP changes its holder. They run
 //! on the probes' own thread. `agent/network/src/floating_ip/io/probe_sink.rs` implements them.
 
-use crate::core::held::LeaseStatus;
+use crate::core::lease_status::LeaseStatus;
 
 /// Callbacks on the probe thread. They must not block, because that delays all probes and leases.
 pub trait Sink: Send + 'static {

@@ -13,14 +13,13 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::core::held::LeaseStatus;
+use crate::core::lease_status::LeaseStatus;
 use crate::core::path_fault::PathFault;
-use crate::core::watched::ProbeSpec;
-use crate::io::clock;
+use crate::core::probe_spec::ProbeSpec;
 use crate::io::echo::EchoSocket;
-use crate::io::send_buffer;
 use crate::io::sink::Sink;
 use crate::io::thread::{Outputs, Prober};
+use crate::io::{clock, send_buffer};
 
 /// The default UDP port. It is Swarm's gossip port, which firewalls already allow.
 pub const DEFAULT_PORT: u16 = 7946;

@@ -13,14 +13,14 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::core::detector::{INTERVAL, STARVED_AFTER};
-use crate::core::held::LeaseStatus;
 use crate::core::hosts::Hosts;
 use crate::core::keys::Keys;
 use crate::core::lease::Environment;
+use crate::core::lease_status::LeaseStatus;
 use crate::core::message::{MAX_LEN, Message};
 use crate::core::node::{Event, Node};
 use crate::core::path_fault::{PathFault, Sources};
-use crate::core::watched::ProbeSpec;
+use crate::core::probe_spec::ProbeSpec;
 use crate::io::datagrams::Datagrams;
 use crate::io::echo::EchoSocket;
 use crate::io::sink::Sink;

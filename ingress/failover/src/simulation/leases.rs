@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::seeds;
 use super::sim::{ADDRESS, Sim, State, ms};
-use crate::core::held::Reason;
 use crate::core::lease::LEASE;
+use crate::core::lease_status::Reason;
 
 /// The max duration of a failover.
 const MAX_FAILOVER_TIME: Duration = LEASE.saturating_add(ms100());
@@ -79,7 +79,8 @@ fn holder_and_another_node_die_at_once() {
         sim.set(2, State::Dead);
         sim.set(other, State::Dead);
         let next = if other == 4 { 5 } else { 4 };
-        // The peers detect the failure at different times. Two may claim at once, and the lower-ranked one may win first.
+        // The peers detect the failure at different times. Two may claim at once, and the lower-ranked one
+        // may win first.
         sim.until_held(MAX_FAILOVER_TIME + ms(50));
         sim.until_held_by(&[next], ms(200));
     }

@@ -8,7 +8,8 @@ use proptest::prelude::*;
 use super::sim::{Sim, State, ms};
 use crate::core::path_fault::Silence;
 
-/// The max time to mark a dead node: the timeout of 450 ms, plus up to two rounds of probes and the peers' reports.
+/// The max time to mark a dead node: the timeout of 450 ms, plus up to two rounds of probes and the peers'
+/// reports.
 const MAX_DETECTION_TIME: Duration = Duration::from_millis(700);
 
 const NOBODY: [u32; 0] = [];

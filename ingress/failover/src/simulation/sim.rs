@@ -9,7 +9,7 @@ use crate::core::lease::Environment;
 use crate::core::message::Message;
 use crate::core::node::{Event, Node};
 use crate::core::path_fault::Silence;
-use crate::core::watched::{Lease, Peer, ProbeSpec};
+use crate::core::probe_spec::{Lease, Peer, ProbeSpec};
 
 /// The index of the floating IP that all tests use.
 pub const ADDRESS: u32 = 7;

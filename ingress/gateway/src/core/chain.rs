@@ -35,7 +35,8 @@ pub struct ChainRun {
 pub enum Step {
     /// Send this response to the client.
     Reply(Reply),
-    /// Send this subrequest, pass its response to [`ChainRun::set_subresponse`], and then call [`ChainRun::next`] again.
+    /// Send this subrequest, pass its response to [`ChainRun::set_subresponse`], and then call
+    /// [`ChainRun::next`] again.
     Subrequest(Subrequest),
     /// Forward the request to a task, with these changes.
     Forward(RequestChanges),
@@ -68,7 +69,8 @@ impl Chain {
             .any(|middleware| middleware.restricts_access())
     }
 
-    /// Whether [`ChainRun::next`] has to check a password, which takes from milliseconds to half a second. Such a call must run on a blocking thread. Returns false if the password was verified earlier.
+    /// Whether [`ChainRun::next`] has to check a password, which takes from milliseconds to half a second.
+    /// Such a call must run on a blocking thread. Returns false if the password was verified earlier.
     pub fn is_slow(&self, request: &Request<'_>) -> bool {
         self.middlewares
             .iter()

@@ -124,7 +124,8 @@ impl Connection {
         }
     }
 
-    /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show this. Call it once, after [`Connection::wait_for_request`].
+    /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show this. Call it once, after
+    /// [`Connection::wait_for_request`].
     pub fn is_http2(&mut self) -> bool {
         // No HTTP/1 method starts with these bytes (RFC 9113, 3.4).
         self.is_http2 |= self.tls.is_none() && self.read_ahead.starts_with(b"PRI ");

@@ -1,7 +1,9 @@
 //! The connection to the node's agent. The agent sends routes, tasks and certificates, and receives the
 //! gateway's counters.
 //!
-//! Whenever something changes, the agent sends a four-byte length (big-endian) and then a [`Feed`] as JSON. The gateway applies the feed and confirms it with a [`GatewayMessage`]. Between feeds, the gateway sends its counters in further messages. While the agent is down, the gateway keeps the last feed.
+//! Whenever something changes, the agent sends a four-byte length (big-endian) and then a [`Feed`] as JSON.
+//! The gateway applies the feed and confirms it with a [`GatewayMessage`]. Between feeds, the gateway sends
+//! its counters in further messages. While the agent is down, the gateway keeps the last feed.
 
 use std::convert::Infallible;
 use std::io;

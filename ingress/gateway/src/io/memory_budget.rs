@@ -1,4 +1,7 @@
-//! The memory budget for all connections and requests. Each connection or request has an account ([`MemoryAccount`]), and reserves the memory that it currently needs ([`Reservation`]). New clients are never refused or delayed. When the total exceeds the budget, some accounts are evicted ([`eviction::evict`]).
+//! The memory budget for all connections and requests. Each connection or request has an account
+//! ([`MemoryAccount`]), and reserves the memory that it currently needs ([`Reservation`]). New clients are
+//! never refused or delayed. When the total exceeds the budget, some accounts are evicted
+//! ([`eviction::evict`]).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -31,7 +31,8 @@ pub fn complete_settings(settings: &mut Labels, config: &GatewayConfig) -> anyho
     Ok(())
 }
 
-/// Checks that a constraint is set if one is needed. Swarms with several Traefik instances use a label to select the instance that serves a service. Serving all of these services could expose a private one.
+/// Checks that a constraint is set if one is needed. Swarms with several Traefik instances use a label to
+/// select the instance that serves a service. Serving all of these services could expose a private one.
 ///
 /// # Errors
 /// Services have different values of that label, and no constraint is set.

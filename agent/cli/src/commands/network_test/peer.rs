@@ -1,4 +1,6 @@
-//! The program that runs in each container of `skep test network`. It responds to each connection with the client's address. It also connects to every other test container and to targets outside its node, and prints the results.
+//! The program that runs in each container of `skep test network`. It responds to each connection with the
+//! client's address. It also connects to every other test container and to targets outside its node, and
+//! prints the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,7 +26,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A task's name resolves before its program listens, so failed connections are retried for this long.
 const RETRY_PERIOD: Duration = Duration::from_secs(8);
-/// How long egress connections are retried. The target port belongs to the other test service, whose tasks may start later.
+/// How long egress connections are retried. The target port belongs to the other test service, whose tasks
+/// may start later.
 const EGRESS_RETRY_PERIOD: Duration = Duration::from_secs(16);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Padding after the address, so that a response needs full-size packets.
@@ -134,7 +137,8 @@ async fn run_checks(peer: &PeerOptions, node: String) -> PeerReport {
     }
 }
 
-/// Tests outbound connections. A connection to another node's address takes the same path as one to the internet: it is masqueraded, and leaves through the uplink.
+/// Tests outbound connections. A connection to another node's address takes the same path as one to the
+/// internet: it is masqueraded, and leaves through the uplink.
 async fn egress(peer: &PeerOptions, node: &str) -> BTreeMap<String, String> {
     let mut entries = peer.entry.iter().filter_map(|entry| entry.rsplit_once('='));
     let other = entries

@@ -178,7 +178,8 @@ async fn find(
     ))
 }
 
-/// Selects the last backup at or before `at`, because users give a time at which the data was still good. If all backups are newer, selects the oldest.
+/// Selects the last backup at or before `at`, because users give a time at which the data was still good. If
+/// all backups are newer, selects the oldest.
 fn nearest(oldest_first: Vec<&Backup>, at: Option<i64>) -> Option<&Backup> {
     let before = oldest_first
         .iter()
@@ -186,7 +187,8 @@ fn nearest(oldest_first: Vec<&Backup>, at: Option<i64>) -> Option<&Backup> {
     before.or(oldest_first.first()).copied()
 }
 
-/// Parses a time into Unix nanoseconds. Returns the last nanosecond of the given second, or of the given day if the text has only a date.
+/// Parses a time into Unix nanoseconds. Returns the last nanosecond of the given second, or of the given day
+/// if the text has only a date.
 pub fn parse_time(text: &str, zone: &TimeZone) -> anyhow::Result<i64> {
     let civil = match text.contains(':') {
         true => text.parse::<DateTime>(),

@@ -96,7 +96,8 @@ async fn follow_all(ids: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Shows a move's progress until it finishes. Returns `None` if the move has finished and is no longer in the history.
+/// Shows a move's progress until it finishes. Returns `None` if the move has finished and is no longer in the
+/// history.
 async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
     let mut last_line = String::new();
     let mut printed_at = Instant::now();
@@ -136,7 +137,8 @@ async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
     }
 }
 
-/// Fetches the moves, and retries on errors. A move survives an agent restart and a leader election, so the command waits through both.
+/// Fetches the moves, and retries on errors. A move survives an agent restart and a leader election, so the
+/// command waits through both.
 async fn fetch_all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
     let began = Instant::now();
     let mut has_warned = false;

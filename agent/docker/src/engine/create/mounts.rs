@@ -1,4 +1,6 @@
-//! Builds the mounts of a task's container: those in the spec, plus resolv.conf, hosts, secrets and configs. Skep's API socket replaces a mounted Docker socket. Rejects invalid mounts, and options that need a newer Docker Engine.
+//! Builds the mounts of a task's container: those in the spec, plus resolv.conf, hosts, secrets and configs.
+//! Skep's API socket replaces a mounted Docker socket. Rejects invalid mounts, and options that need a newer
+//! Docker Engine.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -121,7 +123,8 @@ fn mismatched_options(mount: &MountSpec, kind: MountKind) -> Option<&'static str
     foreign.map(|(.., name)| *name)
 }
 
-/// Fails if the mount uses an option that the Engine's API version lacks. The versions are from moby api/docs/CHANGELOG.md.
+/// Fails if the mount uses an option that the Engine's API version lacks. The versions are from moby
+/// api/docs/CHANGELOG.md.
 fn check_api_version(requested: &MountSpec, have: usize) -> Result<(), CreateError> {
     let options = [
         (

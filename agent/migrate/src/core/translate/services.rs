@@ -1,4 +1,5 @@
-//! Creates the migrated services. Each service keeps its published ports, and its previous spec for rollbacks. A task with local data starts on the node that has the data.
+//! Creates the migrated services. Each service keeps its published ports, and its previous spec for
+//! rollbacks. A task with local data starts on the node that has the data.
 
 use skep_model::*;
 use skep_orchestrator::check;
@@ -46,7 +47,8 @@ impl Builder<'_> {
         if let Some(missing) = networks.chain(payloads).find(|id| !self.exists(id)) {
             return Err(format!("it needs {}, which is left behind", self.title(missing)));
         }
-        // Create the service with its old port numbers, then update it to the real spec. The update keeps an allocated port number if the spec does not specify one.
+        // Create the service with its old port numbers, then update it to the real spec. The update keeps an
+        // allocated port number if the spec does not specify one.
         let create = CreateService {
             id: id.clone(),
             spec: with_allocated_ports(&spec, &old.ports),

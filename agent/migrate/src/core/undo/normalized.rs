@@ -150,7 +150,8 @@ pub fn is_same_network(desired: &Network, existing: &Network) -> bool {
     desired.id == existing.id || (settings(desired) == settings(existing) && has_subnets)
 }
 
-/// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is compared only if the desired spec has one.
+/// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is
+/// compared only if the desired spec has one.
 pub fn comparable(spec: &ServiceSpec, desired: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     defaults::insert(&mut spec);

@@ -106,7 +106,8 @@ impl HostConnection {
             let line = output.next_line().await.ok()??;
             match line.split_once(RESPONSE_PREFIX) {
                 Some((_, response)) => return Some(response.to_string()),
-                // The request was echoed, so SSH allocated a terminal. Give up, because printing the echo would show secrets.
+                // The request was echoed, so SSH allocated a terminal. Give up, because printing the echo
+                // would show secrets.
                 None if line.trim() == request.trim() => return None,
                 None => say!("    {}: {line}", self.name),
             }
@@ -114,7 +115,8 @@ impl HostConnection {
     }
 }
 
-/// Builds the SSH command line. Node names are untrusted, because each node chooses its own. Therefore no shell parses the command, and a name must not look like an option.
+/// Builds the SSH command line. Node names are untrusted, because each node chooses its own. Therefore no
+/// shell parses the command, and a name must not look like an option.
 fn command_for(ssh: &str, host: &Host) -> anyhow::Result<Vec<String>> {
     ensure!(
         ssh.contains("{address}") || ssh.contains("{name}"),

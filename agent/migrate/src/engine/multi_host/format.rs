@@ -109,7 +109,8 @@ pub fn step(sides: &MigrationState, step: &Step, measured: Option<&Measurements>
     head + &String::from_iter(groups.iter().map(line))
 }
 
-/// Estimates a group's downtime. It depends on the group's own containers, and on all containers of the `hosts` that migrate in the same step.
+/// Estimates a group's downtime. It depends on the group's own containers, and on all containers of the
+/// `hosts` that migrate in the same step.
 fn estimate_pause(sides: &MigrationState, hosts: &Ids, group: &Group, measured: &Measurements) -> Downtime {
     let specs: Vec<&ServiceSpec> = sides.services(group).map(|service| &service.spec).collect();
     let mut all = HostMeasurements::default();

@@ -161,7 +161,8 @@ impl Migrator {
             .collect())
     }
 
-    /// Protects the volumes and the images of the services in `state` on all hosts. Every host needs the protection, because a service stops on all hosts at once.
+    /// Protects the volumes and the images of the services in `state` on all hosts. Every host needs the
+    /// protection, because a service stops on all hosts at once.
     pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<String, Inventory>> {
         let images = service_images(state);
         self.inventories(|_| HostRequest::Hold(images.clone())).await
@@ -203,7 +204,8 @@ impl Migrator {
             .collect())
     }
 
-    /// Reads the old swarm from this manager's files. Uses their saved location once this host has left Docker Swarm.
+    /// Reads the old swarm from this manager's files. Uses their saved location once this host has left
+    /// Docker Swarm.
     pub fn read_old(&mut self) -> anyhow::Result<OldSwarm> {
         match is_in_docker_swarm(&self.swarm_dir) {
             true => self.reader.read_quietly(&self.swarm_dir),

@@ -64,7 +64,8 @@ pub enum Phase {
         services: Ids,
     },
     Done,
-    /// The migration is being undone, and `SealedState` holds Skep's state. If the migration was not finished, `only` names the services to migrate back.
+    /// The migration is being undone, and `SealedState` holds Skep's state. If the migration was not
+    /// finished, `only` names the services to migrate back.
     Undoing {
         only: Option<BTreeSet<String>>,
     },

@@ -1,6 +1,10 @@
 //! Changes roles in the old Docker swarm without losing its quorum.
 //!
-//! Docker demotes a manager in two steps: the node leaves Raft, and some seconds later it gets a worker's certificate (swarmkit manager/role_manager.go). If Docker restarts on that node between the steps, the node rejoins Raft, then becomes a worker, and remains a voter that never responds. A demotion therefore counts as finished only when the node has the new certificate. A power cut can still leave such a voter, or interrupt a promotion. This host then forces a new cluster, which is Docker's own remedy.
+//! Docker demotes a manager in two steps: the node leaves Raft, and some seconds later it gets a worker's
+//! certificate (swarmkit manager/role_manager.go). If Docker restarts on that node between the steps, the
+//! node rejoins Raft, then becomes a worker, and remains a voter that never responds. A demotion therefore
+//! counts as finished only when the node has the new certificate. A power cut can still leave such a voter,
+//! or interrupt a promotion. This host then forces a new cluster, which is Docker's own remedy.
 
 use std::time::Duration;
 
@@ -53,7 +57,8 @@ impl Migrator {
         retry_with_quorum(attempt, async || self.force_new_cluster().await).await
     }
 
-    /// Makes this host the only voter of the Docker swarm. Fails unless every majority includes this host, so that no committed write is lost.
+    /// Makes this host the only voter of the Docker swarm. Fails unless every majority includes this host, so
+    /// that no committed write is lost.
     async fn force_new_cluster(&self) -> anyhow::Result<()> {
         let facts = self.fetch_statuses().await?;
         let local = self.record.local_host()?;

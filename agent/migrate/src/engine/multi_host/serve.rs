@@ -16,7 +16,7 @@ use skep_client::json::{list, text};
 use skep_client::post_long_running;
 use skep_docker::engine::create::label;
 use skep_docker::socket::takeover;
-use skep_host::core::own_addresses::is_local_address;
+use skep_host::core::node_addresses::is_local_address;
 use skep_host::docker_socket::{engine_socket, is_taken};
 use skep_host::io::system::interfaces;
 use skep_host::io::systemd::systemctl;
@@ -208,7 +208,8 @@ async fn check(swarm_dir: &Path, address: IpAddr) -> anyhow::Result<()> {
     takeover::check().await
 }
 
-/// Returns the addresses with which the host joined Docker Swarm. `seen` is the host's address as the old managers saw it.
+/// Returns the addresses with which the host joined Docker Swarm. `seen` is the host's address as the old
+/// managers saw it.
 fn addresses(swarm_dir: &Path, seen: IpAddr) -> anyhow::Result<AddressOptions> {
     let path = swarm_dir.join("docker-state.json");
     let stored = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
@@ -233,7 +234,8 @@ fn lock() -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// Starts the agent and Docker. An interrupted command may have left Docker stopped, or its socket only partly moved.
+/// Starts the agent and Docker. An interrupted command may have left Docker stopped, or its socket only
+/// partly moved.
 async fn start_services(swarm_dir: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
     systemctl(&["start", "skep.service"]).await?;

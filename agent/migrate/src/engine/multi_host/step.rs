@@ -1,7 +1,9 @@
 //! Executes one step of a multi-host migration (`crate::core::steps`). Every action first checks whether it
 //! is needed, so a step can be repeated from its beginning after a crash of any host.
 //!
-//! A service with data never runs in both swarms. It is saved in an encrypted file ([`SealedState`]) and removed from Docker Swarm. Skep imports it only after every host has reported that none of the service's containers is running.
+//! A service with data never runs in both swarms. It is saved in an encrypted file ([`SealedState`]) and
+//! removed from Docker Swarm. Skep imports it only after every host has reported that none of the service's
+//! containers is running.
 
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
@@ -28,7 +30,8 @@ use crate::engine::retry::retry;
 use crate::engine::sealed_state::SealedState;
 
 impl Migrator {
-    /// Starts the services in Skep, and removes them from Docker Swarm once they run. If a user changes one of them meanwhile, all stay in both swarms, and this step is repeated.
+    /// Starts the services in Skep, and removes them from Docker Swarm once they run. If a user changes one
+    /// of them meanwhile, all stay in both swarms, and this step is repeated.
     pub async fn overlap(&mut self, observed: &ObservedState, services: &Ids) -> anyhow::Result<()> {
         say!("  starting them in Skep");
         self.import(
@@ -211,7 +214,8 @@ impl Migrator {
         self.wait_until(TASK_TIMEOUT, still_runs).await.map(drop)
     }
 
-    /// Removes the services from Docker Swarm. Finished jobs are kept, because Docker would run a job again if an undo recreated it.
+    /// Removes the services from Docker Swarm. Finished jobs are kept, because Docker would run a job again
+    /// if an undo recreated it.
     async fn remove_from_docker(old: &OldSwarm, services: &Ids) -> anyhow::Result<()> {
         let socket = engine_socket(None);
         let is_finished = |id: &String| {

@@ -93,7 +93,8 @@ impl Migrator {
         Ok(only)
     }
 
-    /// Updates the saved state. If `undo` was interrupted before it changed anything, Skep's swarm has kept running, and may have newer services than the saved state.
+    /// Updates the saved state. If `undo` was interrupted before it changed anything, Skep's swarm has kept
+    /// running, and may have newer services than the saved state.
     async fn refresh_sealed_state(&mut self, is_full_undo: bool) -> anyhow::Result<()> {
         let facts = retry(SWARM_TIMEOUT, async || self.fetch_statuses().await).await?;
         if !is_full_undo || facts.values().any(|facts| facts.swarm != Some(Swarm::Skep)) {
@@ -186,7 +187,8 @@ impl Migrator {
         SealedState::beside(&self.swarm_dir).delete()
     }
 
-    /// Drains the nodes, because a host that leaves Skep kills its containers. Draining all nodes gives each task its grace period, and keeps it from being rescheduled.
+    /// Drains the nodes, because a host that leaves Skep kills its containers. Draining all nodes gives each
+    /// task its grace period, and keeps it from being rescheduled.
     async fn stop_skep_tasks(&mut self) -> anyhow::Result<()> {
         let facts = retry(SWARM_TIMEOUT, async || self.fetch_statuses().await).await?;
         let in_skep = facts.iter().filter(|(_, facts)| facts.is_active_in(Swarm::Skep));

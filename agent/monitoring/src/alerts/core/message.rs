@@ -95,7 +95,8 @@ fn format_line(alert: &Alert) -> String {
     }
 }
 
-/// Replaces angle brackets. Chat services treat `<!channel>` as a command to notify everybody, and container errors may contain any text.
+/// Replaces angle brackets. Chat services treat `<!channel>` as a command to notify everybody, and container
+/// errors may contain any text.
 fn escape_mentions(text: &str) -> String {
     text.replace('<', "‹").replace('>', "›")
 }

@@ -117,7 +117,8 @@ fn host(text: &mut TextEncoder, facts: &NodeMetrics) {
     }
 }
 
-/// Writes the usage of this node's tasks, summed by service. A label per task would create new series with every service update.
+/// Writes the usage of this node's tasks, summed by service. A label per task would create new series with
+/// every service update.
 fn services(text: &mut TextEncoder, usage: &Usage) {
     let mut tasks = text.gauge(
         "skep_service_node_tasks",

@@ -37,7 +37,8 @@ impl ManagerMetrics {
     }
 }
 
-/// Counts failed tasks. `update` must be called regularly, because the managers keep only the latest tasks of each slot.
+/// Counts failed tasks. `update` must be called regularly, because the managers keep only the latest tasks of
+/// each slot.
 #[derive(Debug, Default)]
 pub struct TaskFailures {
     seen: BTreeSet<String>,

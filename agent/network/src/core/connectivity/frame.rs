@@ -91,7 +91,8 @@ impl TestFrame {
         bytes
     }
 
-    /// Parses a frame from the VXLAN device, starting at its Ethernet header. Returns `None` unless it is a test for the node `self_index`.
+    /// Parses a frame from the VXLAN device, starting at its Ethernet header. Returns `None` unless it is a
+    /// test for the node `self_index`.
     pub fn decode(key: &hmac::Key, self_index: u32, frame: &[u8]) -> Option<TestFrame> {
         let (signed, rest) = frame.get(ETHERNET_HEADER_LEN..)?.split_at_checked(SIGNED_LEN)?;
         hmac::verify(key, signed, rest.get(..TAG_LEN)?).ok()?;

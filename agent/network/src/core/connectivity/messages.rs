@@ -66,7 +66,8 @@ impl ConnectivityFault {
         }
     }
 
-    /// Returns the destination node if the lost packets are sent by the node `self_index`. The destination reports such a fault itself.
+    /// Returns the destination node if the lost packets are sent by the node `self_index`. The destination
+    /// reports such a fault itself.
     pub fn receiver(&self, self_index: u32) -> Option<u32> {
         match self {
             Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel && *from == self_index => Some(*to),

@@ -1,7 +1,8 @@
 //! Tests the path between two nodes. Decides whether the path is broken, in which direction, and when to test
 //! it again.
 //!
-//! A test run first sends a small request and waits for the response. The run then sends a request that is padded to the containers' MTU.
+//! A test run first sends a small request and waits for the response. The run then sends a request that is
+//! padded to the containers' MTU.
 
 use std::time::Duration;
 
@@ -14,7 +15,9 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// A broken path is tested again after this time. A working path is tested less often
 /// ([`PathCheck::interval`]).
 const RETEST_INTERVAL: Duration = Duration::from_secs(10);
-/// How many extra requests are sent when a working path stops responding. Sending them delays the verdict, so the other node has time to start its own test. If that node's requests arrive here, only the outgoing direction is broken.
+/// How many extra requests are sent when a working path stops responding. Sending them delays the verdict, so
+/// the other node has time to start its own test. If that node's requests arrive here, only the outgoing
+/// direction is broken.
 const EXTRA_REQUESTS: u32 = 18;
 /// The other node retests a broken path at least this often. So if nothing arrives for this long, the
 /// incoming direction is broken.

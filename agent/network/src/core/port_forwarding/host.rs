@@ -14,14 +14,16 @@ use crate::core::port_forwarding::table::{ForwardedPort, ForwardingTable};
 pub const MARK_FORWARDED: u32 = 0x8000_0000;
 /// The forwarding host has checked the client, so the rules in `DOCKER-USER` do not apply.
 pub const MARK_ACCEPTED: u32 = 0x4000_0000;
-/// The mark bits that hold the number of the forwarding host, if that host preserves the client's address. They are zero if the connection is masqueraded.
+/// The mark bits that hold the number of the forwarding host, if that host preserves the client's address.
+/// They are zero if the connection is masqueraded.
 pub const SENDER_MASK: u32 = 0x3f00_0000;
 /// The mark of a connection that this host forwards with its own address as the source.
 pub const MARK_MASQUERADED: u32 = MARK_FORWARDED | MARK_ACCEPTED;
 /// A host's number must fit into the six bits of DSCP.
 const MAX_HOST_NUMBER: u32 = 63;
 
-/// The TCP port on which hosts test each other. Docker Swarm needs it open between all hosts. A firewall rule responds to the tests, so no process has to listen.
+/// The TCP port on which hosts test each other. Docker Swarm needs it open between all hosts. A firewall rule
+/// responds to the tests, so no process has to listen.
 pub const TEST_PORT: u16 = 7946;
 /// The client address used to test whether the network carries spoofed source addresses. It is reserved for
 /// benchmarks (RFC 2544).

@@ -32,7 +32,8 @@ const MARK_MASK: u32 = MARK_FORWARDED | MARK_ACCEPTED | SENDER_MASK;
 const SOURCE_PORTS: &str = "32768-65535";
 /// The routing table for replies through a host has this number plus the host's number.
 const ROUTING_TABLE_BASE: u32 = 29_440;
-/// The priority and protocol number of Skep's routing rules. The priority puts them before the rules of most other programs. No other program is known to use this protocol number.
+/// The priority and protocol number of Skep's routing rules. The priority puts them before the rules of most
+/// other programs. No other program is known to use this protocol number.
 const OWN_RULES: &str = "priority 97 protocol 115";
 const OWN_ROUTES: &str = "proto 115";
 
@@ -170,7 +171,8 @@ fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: 
     text + &base_chain("processes", "nat hook output priority -110", rules)
 }
 
-/// Returns the rules that forward one port. All connections of one client go to the same host, so that `skep.ingress.affinity` keeps working.
+/// Returns the rules that forward one port. All connections of one client go to the same host, so that
+/// `skep.ingress.affinity` keeps working.
 fn forward_rules(host: &HostTable, port: &ForwardedPort, targets: &[Ipv4Addr]) -> Vec<String> {
     let is_client = format!("ct mark & {MARK_FORWARDED:#x} == 0");
     let mut rules = vec!["jump skep_own".to_string()];

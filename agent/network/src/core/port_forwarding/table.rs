@@ -72,7 +72,8 @@ impl ForwardingTable {
     /// Checks that the host with the address `local_address` can use this table.
     ///
     /// # Errors
-    /// `local_address` or an address of a port is not in `hosts`, or the host would forward one port to two services.
+    /// `local_address` or an address of a port is not in `hosts`, or the host would forward one port to two
+    /// services.
     pub fn check(&self, local_address: Ipv4Addr) -> Result<(), String> {
         let named = self
             .ports

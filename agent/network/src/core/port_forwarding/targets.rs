@@ -32,7 +32,8 @@ pub enum ConnectResult {
 pub struct TargetHealth {
     /// The last result of each test, and the number of timeouts since.
     results: BTreeMap<ConnectTest, (ConnectResult, u8)>,
-    /// The hosts that have responded to a test with a spoofed source address. The result depends only on the network, so that test is not repeated.
+    /// The hosts that have responded to a test with a spoofed source address. The result depends only on the
+    /// network, so that test is not repeated.
     transparent_hosts: BTreeSet<Ipv4Addr>,
 }
 
@@ -117,7 +118,8 @@ impl TargetHealth {
     }
 }
 
-/// Returns two tests: one for the service and one for its host. In a routing mesh, a single TCP port is tested on behalf of all ports that have the same targets.
+/// Returns two tests: one for the service and one for its host. In a routing mesh, a single TCP port is
+/// tested on behalf of all ports that have the same targets.
 fn tests_for(host: &HostTable, port: &ForwardedPort, target: Ipv4Addr) -> [ConnectTest; 2] {
     let this_port = Some(port).filter(|port| port.needs_address);
     let mut similar = this_port

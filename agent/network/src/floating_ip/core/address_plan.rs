@@ -26,7 +26,9 @@ pub enum Change {
     RemoveRoute(u32, IpNet),
 }
 
-/// Plans the changes that give this node exactly the addresses in `active` (lease indexes). Existing addresses are renewed. Addresses expire unless they are renewed, so that they disappear when the agent dies.
+/// Plans the changes that give this node exactly the addresses in `active` (lease indexes). Existing
+/// addresses are renewed. Addresses expire unless they are renewed, so that they disappear when the agent
+/// dies.
 pub fn plan_changes(placements: &Placements, active: &BTreeSet<u32>, installed: &Installed) -> Vec<Change> {
     let mut desired = Installed::default();
     for (index, placement) in placements {

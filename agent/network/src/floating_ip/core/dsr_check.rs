@@ -57,7 +57,8 @@ pub fn build_packet(
     packet
 }
 
-/// Verifies a test packet for the node `self_index`, and returns its sender. `packet` starts at the IP header.
+/// Verifies a test packet for the node `self_index`, and returns its sender. `packet` starts at the IP
+/// header.
 pub fn verify_packet(key: &hmac::Key, self_index: u32, packet: &[u8]) -> Option<u32> {
     let header = usize::from(packet.first()? & 0xf) * 4;
     let payload = packet.get(header + UDP_HEADER_LEN..)?;

@@ -7,7 +7,9 @@ use skep_model::{Assignments, TaskState, TaskStatus};
 
 use crate::core::tables::task_hash;
 
-/// Returns the hashes of the tasks that other nodes must stop using. The managers remove a task from the assignments once they know that it has ended. Tasks that are being stopped count too, because they keep receiving the packets of their connections until they are removed.
+/// Returns the hashes of the tasks that other nodes must stop using. The managers remove a task from the
+/// assignments once they know that it has ended. Tasks that are being stopped count too, because they keep
+/// receiving the packets of their connections until they are removed.
 pub fn ended_task_hashes(
     assignments: &Assignments,
     statuses: &BTreeMap<String, TaskStatus>,

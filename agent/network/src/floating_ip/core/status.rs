@@ -1,6 +1,6 @@
 //! Builds the rows of `skep floating-ip ls`. A row says which node holds an address, since when and why,
 //! which node held it before, and which nodes may hold it. `agent/cli/src/commands/tables.rs` names the
-//! columns, and `ingress/failover/src/core/held.rs` has the texts of the reasons.
+//! columns, and `ingress/failover/src/core/lease_status.rs` has the texts of the reasons.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
-//! Does the slow part of managing active floating IPs: keeps them on this node's interfaces, renews them regularly, and logs each addition and removal. Also clears the dead-node marks that a previous agent process left in the kernel.
+//! Does the slow part of managing active floating IPs: keeps them on this node's interfaces, renews them
+//! regularly, and logs each addition and removal. Also clears the dead-node marks that a previous agent
+//! process left in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -176,7 +178,8 @@ impl Worker {
         result
     }
 
-    /// Clears the dead-node marks that a previous agent left in the kernel. A mark is cleared once the node responds. It is kept if this agent's probes also find the node dead.
+    /// Clears the dead-node marks that a previous agent left in the kernel. A mark is cleared once the node
+    /// responds. It is kept if this agent's probes also find the node dead.
     fn clear_stale_marks(&mut self) {
         let rtt = self.sources.rtt.borrow_and_update().clone();
         let alive = self.sources.alive.borrow().clone();

@@ -21,7 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
     Here,
-    /// The address is routed to another host. The string is the provider's name for that location, and may be empty.
+    /// The address is routed to another host. The string is the provider's name for that location, and may be
+    /// empty.
     Elsewhere(String),
 }
 
@@ -110,7 +111,8 @@ fn last_line(output: &[u8]) -> String {
 struct ProcessGroup(Option<u32>);
 
 impl ProcessGroup {
-    /// Cancels the kill on drop. Call it once the hook has exited, because the kernel may then reuse its process id.
+    /// Cancels the kill on drop. Call it once the hook has exited, because the kernel may then reuse its
+    /// process id.
     fn disarm(&mut self) {
         self.0 = None;
     }

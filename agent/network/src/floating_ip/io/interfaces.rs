@@ -140,7 +140,8 @@ fn address_message(ifindex: u32, address: IpAddr) -> AddressMessage {
     message.header.index = ifindex;
     let mut lifetime = CacheInfo::default();
     lifetime.ifa_valid = ADDRESS_LIFETIME_S;
-    // The address is deprecated from the start, so that the node's own connections do not use it as their source.
+    // The address is deprecated from the start, so that the node's own connections do not use it as their
+    // source.
     lifetime.ifa_preferred = 0;
     // Duplicate address detection would delay a takeover, and fail while the previous active node still has
     // the address.

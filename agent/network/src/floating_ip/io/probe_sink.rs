@@ -1,4 +1,6 @@
-//! Reacts at once when another node dies or this node takes over a floating IP: updates the kernel's maps and sends ARP. Also decides whether this node may become the active node of an address. For that, the interface needs a carrier. In a two-node swarm, the router must also have responded recently.
+//! Reacts at once when another node dies or this node takes over a floating IP: updates the kernel's maps and
+//! sends ARP. Also decides whether this node may become the active node of an address. For that, the
+//! interface needs a carrier. In a two-node swarm, the router must also have responded recently.
 //!
 //! This code runs on the probe thread, so it must never block. Each map update is one system call, and the
 //! raw socket drops packets that it cannot send. Errors are queued for the log of `address_reconciler.rs`,
@@ -131,7 +133,8 @@ impl Sink for NodeSink {
 
 impl NodeSink {
     fn renew_lease(&self, index: u32, address: IpAddr, until_ns: u64) {
-        // `now` is read before the monotonic clock, so that a pause between the two readings can only shorten the lease.
+        // `now` is read before the monotonic clock, so that a pause between the two readings can only shorten
+        // the lease.
         let now = Instant::now();
         let expires = match monotonic() {
             Ok(uptime) => now + Duration::from_nanos(until_ns).saturating_sub(uptime),
@@ -148,7 +151,8 @@ impl NodeSink {
                     expires,
                 },
             );
-            // Readers are woken only if the old lease was missing or had expired, because they wait only in those cases.
+            // Readers are woken only if the old lease was missing or had expired, because they wait only in
+            // those cases.
             old.is_none_or(|old| old.expires <= Instant::now())
         });
     }

@@ -24,7 +24,8 @@ const VERIFY_DELAYS_S: [u64; 5] = [0, 1, 2, 3, 4];
 /// A request of the previous active node may still take effect during this time after a move.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
-/// The interval between routine checks. It is long because the user's other tools share the provider's rate limit. Hetzner allows 3,600 requests an hour.
+/// The interval between routine checks. It is long because the user's other tools share the provider's rate
+/// limit. Hetzner allows 3,600 requests an hour.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How often expired leases are removed. The lease of a removed address expires without an event.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);

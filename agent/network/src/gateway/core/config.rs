@@ -11,7 +11,8 @@ use skep_orchestrator::gateway::no_network_error;
 
 use crate::core::records::ConnectedEndpoint;
 
-/// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `assignments`, unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.
+/// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `assignments`,
+/// unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.
 pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Option<Feed> {
     let gateway = assignments.gateways.values().next()?;
     let reach = Reachability {

@@ -129,7 +129,8 @@ fn quantile(counts: &Counts, fraction: f64) -> Option<f64> {
     (total > 0).then_some(lower)
 }
 
-/// Sums the counts with saturation, because the gateway's container is untrusted and its numbers must not make the agent panic.
+/// Sums the counts with saturation, because the gateway's container is untrusted and its numbers must not
+/// make the agent panic.
 fn sum(counts: &[u64]) -> u64 {
     counts.iter().copied().fold(0, u64::saturating_add)
 }

@@ -12,7 +12,8 @@ use crate::core::constants::MIN_MTU_V6;
 use crate::core::records::{ConnectedEndpoint, mac};
 use crate::io::{namespace, sysctl};
 
-/// A high metric, so that any other default route of the container takes precedence, such as that of a VPN client.
+/// A high metric, so that any other default route of the container takes precedence, such as that of a VPN
+/// client.
 const ROUTE_METRIC: u32 = 65_536;
 
 impl Links {

@@ -14,7 +14,8 @@ impl Links {
     /// Routes `address` to the container behind `link`. It is not an error if the interface no longer exists.
     ///
     /// # Errors
-    /// When the kernel refuses a change. The route is added last, so a missing route shows that the call must be repeated.
+    /// When the kernel refuses a change. The route is added last, so a missing route shows that the call must
+    /// be repeated.
     pub async fn route_ipv6(&self, link: &Link, address: Ipv6Addr, mac: [u8; 6]) -> Result<(), LinkError> {
         let result = async {
             sysctl::route_ipv6(&link.name)?;

@@ -29,7 +29,8 @@ const MESH_PREFIXES: [Ipv4Net; 2] = [
 ];
 
 impl Links {
-    /// Routes the node's own connections to published ports into the interface `host`. These connections get `source` as their source address, so they need no NAT.
+    /// Routes the node's own connections to published ports into the interface `host`. These connections get
+    /// `source` as their source address, so they need no NAT.
     ///
     /// # Errors
     /// When the kernel refuses a change.
@@ -53,7 +54,9 @@ impl Links {
         Ok(())
     }
 
-    /// Reconfigures the host ends of veths that differ from what [`Links::create_endpoint_veth`] created. Returns the errors. Changes of neighbours and sysctls cause no event and are slow to detect, so only a `full` check covers them.
+    /// Reconfigures the host ends of veths that differ from what [`Links::create_endpoint_veth`] created.
+    /// Returns the errors. Changes of neighbours and sysctls cause no event and are slow to detect, so only a
+    /// `full` check covers them.
     pub async fn repair_endpoints(
         &self,
         snapshot: &Snapshot,

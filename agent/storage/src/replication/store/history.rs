@@ -137,7 +137,8 @@ impl<'a> History<'a> {
             true => self.layout.history_entry(head.oldest)?.at,
             false => head.status.changed_at,
         };
-        // Write the head first, so that it never refers to a state whose files are gone. If the disk is completely full, the undo journal must be removed first to make space.
+        // Write the head first, so that it never refers to a state whose files are gone. If the disk is
+        // completely full, the undo journal must be removed first to make space.
         let undo = self.layout.numbered("undo", number);
         match self.layout.write_head(head) {
             Err(Error::DiskFull { .. }) => remove(&undo).and_then(|()| self.layout.write_head(head))?,

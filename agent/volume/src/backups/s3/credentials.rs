@@ -68,7 +68,8 @@ impl Provider {
     }
 }
 
-/// Queries the instance metadata service (IMDSv2). Bypasses any proxy, which would return the role of its own instance.
+/// Queries the instance metadata service (IMDSv2). Bypasses any proxy, which would return the role of its own
+/// instance.
 async fn fetch_role_key(endpoint: &str) -> Result<String, HttpError> {
     let client = http_client::client(None)?
         .no_proxy()

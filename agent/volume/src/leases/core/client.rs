@@ -26,7 +26,8 @@ pub enum Verdict {
 pub struct LeaseClient {
     assignment: LeaseAssignment,
     run_id: u64,
-    /// The newest epoch that the witnesses have granted, in this or an earlier run. Until the first grant, the tasks run without a lease, and no vote counts.
+    /// The newest epoch that the witnesses have granted, in this or an earlier run. Until the first grant,
+    /// the tasks run without a lease, and no vote counts.
     armed: Option<u64>,
     /// For each witness, the send time of the newest renewal that it has granted in this epoch.
     grants: BTreeMap<String, Duration>,
@@ -108,7 +109,8 @@ impl LeaseClient {
     }
 
     fn expires_at(&self) -> Option<Duration> {
-        // If the machine was paused and its clock stood still, only the refusals reveal that the lease has expired.
+        // If the machine was paused and its clock stood still, only the refusals reveal that the lease has
+        // expired.
         if self.refusals.len() > self.assignment.witnesses.len() / 2 {
             return None;
         }

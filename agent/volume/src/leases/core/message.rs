@@ -48,7 +48,8 @@ impl Message {
         [&bytes, hmac::sign(&signer(key), &bytes).as_ref()].concat()
     }
 
-    /// Decodes and authenticates a packet. Returns `None` unless `key_of` has a key for the message and the signature matches it.
+    /// Decodes and authenticates a packet. Returns `None` unless `key_of` has a key for the message and the
+    /// signature matches it.
     pub fn open(packet: &[u8], key_of: impl FnOnce(&Message) -> Option<String>) -> Option<Message> {
         let (bytes, signature) = packet.split_last_chunk::<SIGNATURE_LEN>()?;
         let message = Message::decode(bytes).ok()?;

@@ -26,7 +26,8 @@ impl Witness {
         }
     }
 
-    /// Grants or refuses a renewal. An epoch that this witness does not know yet is granted too, which can only delay a vote.
+    /// Grants or refuses a renewal. An epoch that this witness does not know yet is granted too, which can
+    /// only delay a vote.
     pub fn handle_request(&mut self, request: Message, now: Duration) -> Option<Message> {
         if request.kind() != Kind::Renew || request.witness_id != self.id {
             return None;

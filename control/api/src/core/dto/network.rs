@@ -43,7 +43,8 @@ pub fn inspect(network: &NetworkAssignment, containers: Option<&Value>) -> Value
     })
 }
 
-/// Returns the driver options to display. An encrypted network always shows the `encrypted` option, even if only the swarm-wide setting encrypts it.
+/// Returns the driver options to display. An encrypted network always shows the `encrypted` option, even if
+/// only the swarm-wide setting encrypts it.
 fn driver_options(requested: &Labels, vni: u32, is_encrypted: bool) -> Labels {
     let mut options = requested.clone();
     options.insert(VNI_OPTION.to_string(), vni.to_string());
@@ -67,7 +68,8 @@ pub struct SwarmNetwork {
     ipam_options: IpamOptions,
 }
 
-/// Mirrors `NetworkSpec` in moby api/types/swarm/network.go. Its field names differ from those of `/networks/create`.
+/// Mirrors `NetworkSpec` in moby api/types/swarm/network.go. Its field names differ from those of
+/// `/networks/create`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Spec {

@@ -80,13 +80,16 @@ pub struct ManagerStatus {
     pub addr: String,
 }
 
-/// A cache of the `TLSInfo` values that a node can have. Building one parses a certificate, which is too slow to repeat for each node in a list.
+/// A cache of the `TLSInfo` values that a node can have. Building one parses a certificate, which is too slow
+/// to repeat for each node in a list.
 pub struct TlsInfos {
     root_digest: Vec<u8>,
     trusting: Value,
-    /// The info for a node that has not renewed its certificate since a rotation ended, and so still trusts other roots too.
+    /// The info for a node that has not renewed its certificate since a rotation ended, and so still trusts
+    /// other roots too.
     outdated: Value,
-    /// The digest of the new root, and the info for nodes whose certificates it has signed. Only set during a rotation.
+    /// The digest of the new root, and the info for nodes whose certificates it has signed. Only set during a
+    /// rotation.
     rotated: Option<(Vec<u8>, Value)>,
 }
 
@@ -123,7 +126,8 @@ pub fn message(node: &skep_model::Node, overlaps: Vec<String>) -> String {
     problems.collect::<Vec<_>>().join("; ")
 }
 
-/// Builds a node's JSON. `manager` is the Raft status of a manager node. `notes` are appended to the node's message.
+/// Builds a node's JSON. `manager` is the Raft status of a manager node. `notes` are appended to the node's
+/// message.
 pub fn node_dto<'a>(
     node: &skep_model::Node,
     tls: Option<&'a TlsInfos>,

@@ -1,4 +1,6 @@
-//! Sends each connected node the changes to its assignments, in rounds. Paces the rounds, and limits how many nodes receive their complete assignment set at a time. `control/orchestrator/src/assign/catalog.rs` holds the assignments.
+//! Sends each connected node the changes to its assignments, in rounds. Paces the rounds, and limits how many
+//! nodes receive their complete assignment set at a time. `control/orchestrator/src/assign/catalog.rs` holds
+//! the assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +19,8 @@ use crate::rpc::wire::ManagerMessage;
 
 /// The delay before retrying a node that had to wait.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// After a round, the feed pauses this long per session, plus [`PAUSE_PER_MESSAGE`] per message. In a large and busy swarm, this batches changes into fewer messages and leaves the leader time for its other work.
+/// After a round, the feed pauses this long per session, plus [`PAUSE_PER_MESSAGE`] per message. In a large
+/// and busy swarm, this batches changes into fewer messages and leaves the leader time for its other work.
 const PAUSE_PER_SESSION: Duration = Duration::from_micros(20);
 const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(150);
 /// A shorter pause is skipped, so a small swarm never waits.
@@ -29,7 +32,8 @@ const NODES_PER_YIELD: usize = 16;
 /// The max number of complete sets in flight. A set lists all nodes, and stays in the leader's memory until
 /// its node has read it.
 pub const MAX_COMPLETE_SETS_IN_FLIGHT: usize = 128;
-/// After this time, an unacknowledged complete set no longer counts as in flight, because its node may never acknowledge it.
+/// After this time, an unacknowledged complete set no longer counts as in flight, because its node may never
+/// acknowledge it.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
@@ -118,7 +122,9 @@ impl Feed {
                 dispatcher.send(subscriber, self.state.index, None);
                 continue;
             }
-            // Skip a node that was removed from the state: an empty set would make it stop everything. Also skip a node whose first session is not recorded yet: if the node then left, the swarm would not know that it had received the keys.
+            // Skip a node that was removed from the state: an empty set would make it stop everything. Also
+            // skip a node whose first session is not recorded yet: if the node then left, the swarm would not
+            // know that it had received the keys.
             if !self
                 .state
                 .nodes

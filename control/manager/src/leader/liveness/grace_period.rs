@@ -14,7 +14,8 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// A longer gap means that this manager did not run, for example because its virtual machine was paused.
 const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
 const MAX_STALLS: usize = 256;
-/// A late node gets this much extra time for each other late node. A new leader therefore needs to open only 20 sessions per second.
+/// A late node gets this much extra time for each other late node. A new leader therefore needs to open only
+/// 20 sessions per second.
 const GRACE_PER_LATE_NODE: Duration = Duration::from_millis(50);
 
 /// Tracks when this manager could not receive heartbeats. Silence during those times says nothing about the

@@ -1,4 +1,5 @@
-//! Opens and creates the file of the Raft log. A new log is renamed to its final path only when it is complete, so a crash never leaves a partial log.
+//! Opens and creates the file of the Raft log. A new log is renamed to its final path only when it is
+//! complete, so a crash never leaves a partial log.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,8 @@ pub(super) fn is_missing_or_empty(path: &Path) -> Result<bool, LogError> {
 
 /// Opens an existing log, and checks every page.
 pub(super) fn open(path: &Path) -> Result<Database, LogError> {
-    // The previous process may have died between a rename in this directory and the directory's fsync. Sync now, because this process will rely on that rename.
+    // The previous process may have died between a rename in this directory and the directory's fsync. Sync
+    // now, because this process will rely on that rename.
     disk::sync_parent_dir(path).on_file("sync the folder of", path)?;
     open_database(path)
 }

@@ -13,7 +13,8 @@ pub struct Framing {
 }
 
 impl Framing {
-    /// Advances `data` past the next message header, and returns the length in that header. Returns `None` if `data` ends first.
+    /// Advances `data` past the next message header, and returns the length in that header. Returns `None` if
+    /// `data` ends first.
     pub fn next_length(&mut self, data: &mut &[u8]) -> Option<usize> {
         let skipped = self.remaining.min(data.len());
         self.remaining -= skipped;

@@ -22,7 +22,8 @@ pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut Volum
     }
 }
 
-/// Creates the record of a volume that adopts whatever data the node has under that name. Returns the record's id.
+/// Creates the record of a volume that adopts whatever data the node has under that name. Returns the
+/// record's id.
 pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &str) -> String {
     // Only managers know the key, so a worker cannot guess an id to claim a volume that was never assigned to
     // it.

@@ -70,7 +70,8 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     if (&record.node_id, record.generation) != (&c.node_id, status.generation) {
         return;
     }
-    // An adopted volume is established only once a task runs on it, so a task that cannot start on this node may still be scheduled elsewhere.
+    // An adopted volume is established only once a task runs on it, so a task that cannot start on this node
+    // may still be scheduled elsewhere.
     let has_arrived = !record.is_established && record.source() != VolumeSource::Adopt;
     if status.state() == VolumeState::InPlace && has_arrived {
         establish(state, at, &status.id);

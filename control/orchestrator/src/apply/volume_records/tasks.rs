@@ -36,7 +36,9 @@ pub fn on_created(state: &mut ClusterState, task: &mut Task) {
     }
 }
 
-/// Whether a redeployed slot may get a new volume, as in Swarm. This is allowed if the slot's constraints exclude the old node, or if the slot is an additional replica and the old node accepts no tasks. A volume that was moved, backed up or replicated is never left behind.
+/// Whether a redeployed slot may get a new volume, as in Swarm. This is allowed if the slot's constraints
+/// exclude the old node, or if the slot is an additional replica and the old node accepts no tasks. A volume
+/// that was moved, backed up or replicated is never left behind.
 fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) -> bool {
     let is_available = state.nodes.get(&record.node_id).is_some_and(|node| {
         node.state() == NodeState::Ready && node.spec.availability() == Availability::Active

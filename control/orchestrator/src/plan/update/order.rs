@@ -30,7 +30,8 @@ pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a
     });
 }
 
-/// Whether the new task can run next to the old task. False if volume data ties the new task to the old task's node, and that node lacks the resources or host ports for both.
+/// Whether the new task can run next to the old task. False if volume data ties the new task to the old
+/// task's node, and that node lacks the resources or host ports for both.
 fn fits_beside(state: &ClusterState, service: &Service, old: &Task) -> bool {
     let new = Task {
         spec: service.spec.task.clone(),

@@ -103,7 +103,8 @@ fn cancel_if_overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> O
     })
 }
 
-/// Checks whether the node's data may become the newest backup of these volumes. Returns the reason if it may not.
+/// Checks whether the node's data may become the newest backup of these volumes. Returns the reason if it may
+/// not.
 pub fn invalid_data_reason(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
     let mut records = names
         .iter()

@@ -196,7 +196,8 @@ pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &Vo
     })
 }
 
-/// Checks whether the node may be removed, and returns the reason if not. Removal is refused if the node's tasks would start elsewhere without their data although a standby copy exists.
+/// Checks whether the node may be removed, and returns the reason if not. Removal is refused if the node's
+/// tasks would start elsewhere without their data although a standby copy exists.
 pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Option<String> {
     // A standby node that is down may only be rebooting.
     let replication = needed_standbys(state, node_id).find(|replication| {

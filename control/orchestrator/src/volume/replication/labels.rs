@@ -42,7 +42,8 @@ pub fn parse_nodes(text: &str) -> Result<Vec<Constraint>, String> {
     }
 }
 
-/// Whether the node meets the constraints in `text`, a value of the label [`NODES`]. No node meets invalid constraints.
+/// Whether the node meets the constraints in `text`, a value of the label [`NODES`]. No node meets invalid
+/// constraints.
 pub fn allows(text: &str, node: &Node) -> bool {
     parse_nodes(text).is_ok_and(|constraints| constraint::all_met(&constraints, node))
 }

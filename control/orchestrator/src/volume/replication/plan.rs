@@ -1,6 +1,8 @@
 //! Decides which node holds each standby copy, when that node is replaced, and when a copy is removed.
 //!
-//! A copy is removed immediately only if a user has disabled replication, or if a better copy of the same volumes is complete. No copy is removed while its source is unreachable, because it may be the only remaining copy of the data.
+//! A copy is removed immediately only if a user has disabled replication, or if a better copy of the same
+//! volumes is complete. No copy is removed while its source is unreachable, because it may be the only
+//! remaining copy of the data.
 
 use std::collections::BTreeSet;
 
@@ -129,7 +131,8 @@ fn is_stuck(state: &ClusterState, replication: &VolumeReplication, now: Timestam
     is_old && fails || !state.nodes.contains_key(&replication.to)
 }
 
-/// Chooses a standby node: among the nodes that could run the tasks, the node with the fewest standby copies. If no node could run them, any allowed node is used, because it still keeps the data safe.
+/// Chooses a standby node: among the nodes that could run the tasks, the node with the fewest standby copies.
+/// If no node could run them, any allowed node is used, because it still keeps the data safe.
 fn standby_node_for<'a>(
     state: &'a ClusterState,
     group: &ConsistencyGroup,

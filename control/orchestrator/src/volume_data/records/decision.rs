@@ -9,7 +9,9 @@ use crate::state::ClusterState;
 pub enum Decision<'a> {
     /// The tasks may start: the volumes have valid data, or its source is already decided.
     Start,
-    /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each volume gets a new generation. That generation starts from the volume's backup, or empty if there is no backup.
+    /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each volume
+    /// gets a new generation. That generation starts from the volume's backup, or empty if there is no
+    /// backup.
     Recover(Vec<&'a VolumeRecord>),
     /// The tasks wait because of this volume.
     Wait(&'a VolumeRecord, Reason<'a>),
@@ -86,7 +88,8 @@ pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether the node may adopt the data on its disk. That requires that no other data of the volume is known, and that none can appear later.
+/// Whether the node may adopt the data on its disk. That requires that no other data of the volume is known,
+/// and that none can appear later.
 pub fn may_adopt(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.is_established && !may_be_outdated(state, record) && !lookup::is_protected(state, record)
 }

@@ -13,9 +13,11 @@ const REJOIN_TOLERANCE: Nanos = 60 * SECOND;
 /// A local volume or labelled directory that a task mounts.
 pub struct LocalMount {
     pub name: String,
-    /// Whether the volume belongs to the task's slot, wherever that slot runs. If false, each node has its own volume, as for a global service.
+    /// Whether the volume belongs to the task's slot, wherever that slot runs. If false, each node has its
+    /// own volume, as for a global service.
     pub follows_slot: bool,
-    /// Whether the volume needs a record. False if the task only reads the volume, or if the volume is a cache.
+    /// Whether the volume needs a record. False if the task only reads the volume, or if the volume is a
+    /// cache.
     pub needs_record: bool,
 }
 
@@ -63,7 +65,8 @@ pub fn slot_volumes<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeR
         .collect()
 }
 
-/// Returns the volumes that determine where the task runs: the volumes of its slot, and the volumes that it inherits or shares with another service.
+/// Returns the volumes that determine where the task runs: the volumes of its slot, and the volumes that it
+/// inherits or shares with another service.
 pub fn task_records<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
     let mut records = slot_volumes(state, task);
     for mount in mounts(state, task) {
@@ -163,7 +166,8 @@ pub fn is_lost(state: &ClusterState, record: &VolumeRecord) -> bool {
     !state.nodes.contains_key(&record.node_id)
 }
 
-/// Whether the volume's users must run on its node. If no task has ever run on the volume, a task that fails to start is not pinned.
+/// Whether the volume's users must run on its node. If no task has ever run on the volume, a task that fails
+/// to start is not pinned.
 pub fn is_pinned(state: &ClusterState, record: &VolumeRecord) -> bool {
     let is_in_use = || state.may_run(&record.node_id) && live_tasks(state, record).next().is_some();
     !is_lost(state, record) && (record.has_data() || is_being_replaced(state, record) || is_in_use())
@@ -208,12 +212,15 @@ pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
 }
 
-/// Whether the replica is newer than the recorded data. If the recorded generation had no data yet when the state was saved, a replica of the same generation also counts as newer. The reason is that the generation may have been placed on any node since then.
+/// Whether the replica is newer than the recorded data. If the recorded generation had no data yet when the
+/// state was saved, a replica of the same generation also counts as newer. The reason is that the generation
+/// may have been placed on any node since then.
 pub fn is_newer(record: &VolumeRecord, replica: &VolumeReplica) -> bool {
     replica.marker.generation >= record.generation + u64::from(record.has_data())
 }
 
-/// Returns the newest replica that is ahead of an unverified record. Such a replica comes from history that the managers have lost.
+/// Returns the newest replica that is ahead of an unverified record. Such a replica comes from history that
+/// the managers have lost.
 pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
     let replicas = record.replicas.iter();
     replicas
@@ -241,7 +248,8 @@ pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> O
     })
 }
 
-/// Returns the volume that has replaced `lost` in this swarm. The replacement has the same name as `lost`, and the same host or a common user.
+/// Returns the volume that has replaced `lost` in this swarm. The replacement has the same name as `lost`,
+/// and the same host or a common user.
 pub fn successor<'a>(state: &'a ClusterState, lost: &VolumeRecord) -> Option<&'a VolumeRecord> {
     local::named(state, &lost.name).find(|other| match lost.users.is_empty() {
         true => other.hostname == lost.hostname,

@@ -1,4 +1,5 @@
-//! Decides on a node what to do with a volume, by comparing the state on disk with a [`VolumeAssignment`]. `agent/volume/src/identity/` reads the disk, and executes the steps.
+//! Decides on a node what to do with a volume, by comparing the state on disk with a [`VolumeAssignment`].
+//! `agent/volume/src/identity/` reads the disk, and executes the steps.
 
 use skep_model::*;
 

@@ -12,7 +12,8 @@ use crate::maps::{ALLOWED, PEERS};
 use crate::scratch::Scratch;
 use crate::verdict::{Code, UNDECIDED, drop, refuse};
 
-/// Checks the client against the port's allow list. Runs on the entry node, for each packet to a port with such a list.
+/// Checks the client against the port's allow list. Runs on the entry node, for each packet to a port with
+/// such a list.
 #[inline(never)]
 pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Code {
     let headers = &scratch.headers;

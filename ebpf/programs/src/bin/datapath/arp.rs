@@ -1,4 +1,6 @@
-//! Answers ARP requests from containers for addresses in their network. Also answers requests from outside for a floating IP that is active on this node. Drops packets with forged ARP senders. `neighbour.rs` handles IPv6.
+//! Answers ARP requests from containers for addresses in their network. Also answers requests from outside
+//! for a floating IP that is active on this node. Drops packets with forged ARP senders. `neighbour.rs`
+//! handles IPv6.
 
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, OWN_INGRESS, SourceKey};
@@ -37,7 +39,8 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     if !arp.request || arp.target_be == arp.sender_be {
         return drop(DropReason::ArpUnknown);
     }
-    // A task replies to the clients of published ports from its address on the ingress network. Such a client may have any address, even one in a subnet of the task.
+    // A task replies to the clients of published ports from its address on the ingress network. Such a client
+    // may have any address, even one in a subnet of the task.
     let is_for_client = arp.sender_be == scratch.ingress_be;
     // A container may send a reply, and thus its ARP request, on an interface that does not have the source
     // address.
@@ -80,7 +83,8 @@ pub fn from_host(skb: &mut Skb) -> Code {
     out_of(skb, ifindex)
 }
 
-/// Handles ARP from outside. Only the active node answers for a floating IP, and only during its lease. So a node without a running agent stops answering, even if its stack still has the address.
+/// Handles ARP from outside. Only the active node answers for a floating IP, and only during its lease. So a
+/// node without a running agent stops answering, even if its stack still has the address.
 #[inline(never)]
 pub fn from_uplink(skb: &mut Skb) -> Code {
     let Some(arp) = parse::arp(skb) else {

@@ -128,7 +128,8 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &Scratch<A>) -> Code {
     PASS
 }
 
-/// Looks up a source address that belongs to another interface of the container. Returns `false` if the container does not own the address.
+/// Looks up a source address that belongs to another interface of the container. Returns `false` if the
+/// container does not own the address.
 #[inline(always)]
 fn find_source<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let key = SourceKey {

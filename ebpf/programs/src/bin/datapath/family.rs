@@ -144,7 +144,8 @@ impl Family for Address {
         params.__bindgen_anon_4.ipv6_dst = destination.words_be;
     }
 
-    /// Distinguishes IPv4-only interfaces from unknown ones, because containers send IPv6 packets even on IPv4-only networks.
+    /// Distinguishes IPv4-only interfaces from unknown ones, because containers send IPv6 packets even on
+    /// IPv4-only networks.
     #[inline(always)]
     fn unknown(ifindex: u32) -> DropReason {
         // SAFETY: only the entry's presence matters.

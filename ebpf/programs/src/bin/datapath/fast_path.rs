@@ -78,7 +78,9 @@ impl Frame {
     }
 }
 
-/// Whether the packet is VXLAN. Such packets go to the stack, unless [`accepts`] selects the fast path. This check runs first and reads the packet directly, because it runs for all overlay traffic. It misses VXLAN packets with IP options or non-linear headers. Those reach the stack through `uplink.rs`.
+/// Whether the packet is VXLAN. Such packets go to the stack, unless [`accepts`] selects the fast path. This
+/// check runs first and reads the packet directly, because it runs for all overlay traffic. It misses VXLAN
+/// packets with IP options or non-linear headers. Those reach the stack through `uplink.rs`.
 #[inline(always)]
 pub fn is_vxlan(context: &TcContext) -> bool {
     const PLAIN: u8 = 0x45;
@@ -167,7 +169,8 @@ pub fn decapsulate(context: &TcContext) -> Code {
     let destination_be = frame.double_be(L3 + 16);
     let vni = frame.double_be(L3 + 32).to_be() >> 8;
     let macs: [u8; 12] = core::array::from_fn(|at| frame.byte(L3 + 36 + at));
-    // Drop a packet from the node's own address, as the kernel would. `from_overlay` would accept it, because the node is in its own peer table.
+    // Drop a packet from the node's own address, as the kernel would. `from_overlay` would accept it, because
+    // the node is in its own peer table.
     if remote.to_be() == destination_be {
         return drop(DropReason::UnknownPeer);
     }

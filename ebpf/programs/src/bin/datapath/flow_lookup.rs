@@ -96,7 +96,8 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
             return true;
         }
         if !opens {
-            // Remove the closed flow, so that it cannot capture the newer connection once the port has settled.
+            // Remove the closed flow, so that it cannot capture the newer connection once the port has
+            // settled.
             flows::forget(&scratch.key);
         }
         return false;

@@ -85,7 +85,9 @@ global! {
     fn store(scratch, sender) = store_one
 }
 
-/// Stores one announcement, but only if its task serves the port and runs on the sending node. This stops a node from attracting the flows of other services. If this node's task list is out of date, a later announcement succeeds.
+/// Stores one announcement, but only if its task serves the port and runs on the sending node. This stops a
+/// node from attracting the flows of other services. If this node's task list is out of date, a later
+/// announcement succeeds.
 #[inline(always)]
 fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
     // SAFETY: the value consists of plain numbers.

@@ -201,7 +201,9 @@ pub fn create<A: Family>(scratch: &mut Scratch<A>, kind: u8) -> bool {
     {
         return false;
     }
-    // The kernel first evicts entries that were never looked up (kernel/bpf/bpf_lru_list.c). Without this look-up, a UDP flow that awaits its response would be evicted before older, completed flows. TCP needs no look-up, because the task's kernel responds to a SYN immediately.
+    // The kernel first evicts entries that were never looked up (kernel/bpf/bpf_lru_list.c). Without this
+    // look-up, a UDP flow that awaits its response would be evicted before older, completed flows. TCP needs
+    // no look-up, because the task's kernel responds to a SYN immediately.
     scratch.key.protocol == TCP || table.get_ptr(&scratch.key).is_some()
 }
 
@@ -307,7 +309,8 @@ pub fn forget(key: &FlowKey) {
     HALF_OPEN.remove(key).unwrap_or(());
 }
 
-/// Updates the timestamp only if it has changed. The two directions run on different CPUs, so a write per packet would bounce the cache line.
+/// Updates the timestamp only if it has changed. The two directions run on different CPUs, so a write per
+/// packet would bounce the cache line.
 #[inline(always)]
 fn update_last_seen<A: Family>(scratch: &Scratch<A>, value: &mut FlowValue) {
     if value.last_seen_s != scratch.now_s {
@@ -334,7 +337,8 @@ fn set_fragment_key<A: Family>(scratch: &mut Scratch<A>, network: u32) {
     };
 }
 
-/// Saves the ports of a first fragment, or looks them up for a later fragment. Returns `false` if the first fragment was not seen or the insert fails.
+/// Saves the ports of a first fragment, or looks them up for a later fragment. Returns `false` if the first
+/// fragment was not seen or the insert fails.
 #[inline(always)]
 pub fn fragment_ports<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let headers = &scratch.headers;

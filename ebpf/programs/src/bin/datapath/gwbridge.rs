@@ -84,7 +84,8 @@ fn entry_of<A: Family>(address_be: A) -> Option<&'static HostAliasValue> {
     unsafe { HOST_ALIASES.get(address_be.address().to_v4()?) }
 }
 
-/// Whether the address belongs to the host. Floating IPs do not count, because they move to other nodes while connections are open.
+/// Whether the address belongs to the host. Floating IPs do not count, because they move to other nodes while
+/// connections are open.
 #[inline(always)]
 fn is_host<A: Family>(entry: &HostAliasValue, address_be: A) -> bool {
     let address = address_be.address();

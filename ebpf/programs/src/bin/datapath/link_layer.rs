@@ -66,9 +66,12 @@ pub fn is_secondary(ifindex: u32) -> bool {
     unsafe { UPLINKS.get(ifindex) }.is_some_and(|uplink| uplink.flags & UPLINK_SECONDARY != 0)
 }
 
-/// Chooses the interface for a reply. `owner` is the interface with the dialed address. `routed` is the interface of the route to the client, or 0 if there is no route.
+/// Chooses the interface for a reply. `owner` is the interface with the dialed address. `routed` is the
+/// interface of the route to the client, or 0 if there is no route.
 ///
-/// `routed` is preferred, because a VPN client may dial the address of another interface. If both interfaces have a default route, the reply leaves through `owner`, because ISPs drop packets with another ISP's source address.
+/// `routed` is preferred, because a VPN client may dial the address of another interface. If both interfaces
+/// have a default route, the reply leaves through `owner`, because ISPs drop packets with another ISP's
+/// source address.
 #[inline(never)]
 pub fn reply_interface(owner: u32, routed: u32) -> u32 {
     match unsafe { (UPLINKS.get(owner), UPLINKS.get(routed)) } {

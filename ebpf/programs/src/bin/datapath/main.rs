@@ -148,7 +148,8 @@ pub fn from_uplink_v6(context: TcContext) -> i32 {
     run::<Address>(&context, uplink::run)
 }
 
-/// Handles packets from the node's sockets to its published ports. Runs on ingress of the far end of the node's own veth pair.
+/// Handles packets from the node's sockets to its published ports. Runs on ingress of the far end of the
+/// node's own veth pair.
 #[classifier]
 pub fn from_host(context: TcContext) -> i32 {
     if !is_open() {

@@ -77,7 +77,8 @@ fn set_value<A: Family>(scratch: &mut Scratch<A>, client_port_be: u16, task: Add
 }
 
 global! {
-    /// Handles a client's packet after [`look_up`]. The caller must set `entry`, `origin` and `return_path` in `scratch`. For a packet from another node, it must also set `mesh`.
+    /// Handles a client's packet after [`look_up`]. The caller must set `entry`, `origin` and `return_path`
+    /// in `scratch`. For a packet from another node, it must also set `mesh`.
     pub fn forward(skb, scratch) = decide_and_execute
 }
 
@@ -282,7 +283,10 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     }
 }
 
-/// Selects the node through which a reply leaves. For a floating IP, this is its active node, so that a failover moves all flows at once, including idle ones. Otherwise, it is the flow's entry node, `remembered`. If the entry node is dead or silent and this node also has the address (as with anycast), the reply leaves from this node.
+/// Selects the node through which a reply leaves. For a floating IP, this is its active node, so that a
+/// failover moves all flows at once, including idle ones. Otherwise, it is the flow's entry node,
+/// `remembered`. If the entry node is dead or silent and this node also has the address (as with anycast),
+/// the reply leaves from this node.
 #[inline(always)]
 pub fn exit<A: Family>(scratch: &Scratch<A>, flags: u32, dialed_be: A, remembered: u32) -> u32 {
     let here = node();
@@ -311,7 +315,8 @@ fn is_own<A: Family>(address_be: A) -> bool {
     unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some()
 }
 
-/// Sends a translated reply from its exit node. Any node may send from a floating IP, even if it is not the active node.
+/// Sends a translated reply from its exit node. Any node may send from a floating IP, even if it is not the
+/// active node.
 #[inline(always)]
 pub fn leave<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {
     if source_be.is_host_placeholder() {

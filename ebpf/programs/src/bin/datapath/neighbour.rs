@@ -79,7 +79,9 @@ pub fn is_solicitation(skb: &Skb) -> bool {
         && byte[0] == SOLICITATION
 }
 
-/// Handles a solicitation from outside, and leaves other packets undecided. The active node's kernel responds for a floating IP. If the agent hangs, the node keeps the address after its lease has expired. Its kernel must then not see the solicitation.
+/// Handles a solicitation from outside, and leaves other packets undecided. The active node's kernel responds
+/// for a floating IP. If the agent hangs, the node keeps the address after its lease has expired. Its kernel
+/// must then not see the solicitation.
 #[inline(never)]
 pub fn from_uplink(skb: &mut Skb) -> Code {
     if !is_solicitation(skb) {

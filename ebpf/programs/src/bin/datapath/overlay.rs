@@ -77,7 +77,8 @@ fn sender(skb: &Skb, encrypted: bool) -> Option<(u32, u32)> {
     }
 }
 
-/// Looks up the node with the outer address `remote` (host order). A tunnel address is accepted only from the encrypted tunnel, because anybody can forge it outside the tunnel.
+/// Looks up the node with the outer address `remote` (host order). A tunnel address is accepted only from the
+/// encrypted tunnel, because anybody can forge it outside the tunnel.
 #[inline(always)]
 fn ipv4_peer(remote: u32, encrypted: bool) -> Option<u32> {
     if encrypted != is_tunnel_address(remote) {

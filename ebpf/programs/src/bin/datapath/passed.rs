@@ -1,4 +1,6 @@
-//! Leaves a port's connections to the node's firewall while its service still runs in Docker Swarm. The firewall forwards them to other hosts (`agent/migrate/src/port_forwarding.rs`). When the routing mesh takes over the port, existing TCP connections keep going through the firewall.
+//! Leaves a port's connections to the node's firewall while its service still runs in Docker Swarm. The
+//! firewall forwards them to other hosts (`agent/migrate/src/port_forwarding.rs`). When the routing mesh
+//! takes over the port, existing TCP connections keep going through the firewall.
 
 use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::published::{PASSED, WAS_PASSED};

@@ -1,4 +1,6 @@
-//! Responds to a refused packet with a TCP reset or an ICMP error ("port unreachable", "packet too big"). Also responds to pings to virtual IPs and floating IPs. This file decides which packets get no response, and how much of a packet an ICMP error quotes. `src/response.rs` builds the headers.
+//! Responds to a refused packet with a TCP reset or an ICMP error ("port unreachable", "packet too big").
+//! Also responds to pings to virtual IPs and floating IPs. This file decides which packets get no response,
+//! and how much of a packet an ICMP error quotes. `src/response.rs` builds the headers.
 
 use skep_ebpf_common::{DropReason, MeshHeader};
 use skep_ebpf_programs::checksum::{fold, sum};

@@ -1,4 +1,5 @@
-//! Forwards IPv4 packets from and to the networks for which a container is the router (`skep.network.sources`).
+//! Forwards IPv4 packets from and to the networks for which a container is the router
+//! (`skep.network.sources`).
 //!
 //! As on Ethernet, the MAC addresses name the sending endpoint and the next hop. A router therefore gets
 //! packets only from containers that have a route through it, and cannot attract traffic by its label alone.
@@ -37,7 +38,8 @@ pub fn arp_mac(network: u32, address_be: u32) -> [u8; 6] {
     }
 }
 
-/// The address that an ARP sender must own. A router may send requests from its address in a routed network, such as its tunnel address.
+/// The address that an ARP sender must own. A router may send requests from its address in a routed network,
+/// such as its tunnel address.
 #[inline(always)]
 pub fn arp_sender(network: u32, mac: [u8; 6], sender_be: u32) -> u32 {
     if owns(network, tail(mac), sender_be) {
@@ -107,7 +109,8 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
     to_local(skb, hop_be.mac(0), hop.ifindex)
 }
 
-/// Returns the endpoint `hop_be`, if the sender owns the packet's source address and that endpoint owns the destination address.
+/// Returns the endpoint `hop_be`, if the sender owns the packet's source address and that endpoint owns the
+/// destination address.
 #[inline(always)]
 fn next_hop<A: Family>(
     scratch: &Scratch<A>,
@@ -137,7 +140,8 @@ fn owns<A: Family>(network: u32, endpoint_be: A, address_be: A) -> bool {
             .is_some_and(|router| router.contains(v4_be))
 }
 
-/// The address of the endpoint with this MAC address. The gateway's MAC address identifies no endpoint, so the packet's address `address_be` is returned for it.
+/// The address of the endpoint with this MAC address. The gateway's MAC address identifies no endpoint, so
+/// the packet's address `address_be` is returned for it.
 #[inline(always)]
 fn endpoint_of<A: Family>(mac: [u8; 6], address_be: A) -> A {
     if tail(mac) == tail(GATEWAY_MAC) {

@@ -17,7 +17,8 @@ pub const RETURN_MESH: u32 = 3;
 /// No client port is available.
 pub const NO_PORT: u32 = u32::MAX;
 
-/// The max number of bytes that an ICMP error quotes: an IPv6 header, a fragment header and 8 bytes of the transport header.
+/// The max number of bytes that an ICMP error quotes: an IPv6 header, a fragment header and 8 bytes of the
+/// transport header.
 pub const QUOTED_FRAGMENT: usize = 56;
 
 #[repr(C)]

@@ -16,7 +16,8 @@ use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::verdict::{Code, REDIRECTED, TO_TUNNEL, drop};
 
-/// Outer addresses are passed as 32 bits, so a node's IPv6 address is encoded as this value plus the node's index. The value is in the multicast range, which no node uses.
+/// Outer addresses are passed as 32 bits, so a node's IPv6 address is encoded as this value plus the node's
+/// index. The value is in the multicast range, which no node uses.
 pub const IPV6_NODE: u32 = 0xe000_0000;
 
 #[inline(always)]

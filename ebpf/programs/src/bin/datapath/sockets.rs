@@ -46,7 +46,9 @@ enum Family {
 
 struct Socket<'a>(&'a SockAddrContext);
 
-// SAFETY, for all blocks below: the context pointer is the program's own, and the verifier checks every access. The accesses are volatile, so that the compiler neither merges them nor uses a computed pointer. The verifier rejects both.
+// SAFETY, for all blocks below: the context pointer is the program's own, and the verifier checks every
+// access. The accesses are volatile, so that the compiler neither merges them nor uses a computed pointer.
+// The verifier rejects both.
 impl Socket<'_> {
     #[inline(always)]
     fn is_of_this_node(&self) -> bool {

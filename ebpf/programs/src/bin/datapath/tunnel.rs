@@ -24,7 +24,8 @@ pub fn complete(skb: &mut Skb, code: Code) -> Code {
     }
 }
 
-/// Transmits a packet to another node. Packets of encrypted networks always go through their VXLAN device. This is a global function: see `global.rs`.
+/// Transmits a packet to another node. Packets of encrypted networks always go through their VXLAN device.
+/// This is a global function: see `global.rs`.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn send_away(context: *mut __sk_buff) -> Code {
@@ -69,7 +70,8 @@ fn by_device(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     out_by_tunnel(skb, ifindex)
 }
 
-/// Transmits a packet over an IPv6 underlay. Sets the source address, because a host often has several IPv6 addresses and its peers know only one. The UDP checksum stays on, as RFC 8200 requires.
+/// Transmits a packet over an IPv6 underlay. Sets the source address, because a host often has several IPv6
+/// addresses and its peers know only one. The UDP checksum stays on, as RFC 8200 requires.
 #[inline(always)]
 fn over_ipv6(skb: &mut Skb, vni: u32, peer: u32) -> Code {
     // SAFETY: the values are plain integers, and user space replaces entries atomically.

@@ -141,7 +141,9 @@ fn is_own<A: Family>(address_be: A) -> bool {
     unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some_and(|own| own.flags & OWN_INGRESS == 0)
 }
 
-/// Handles a packet to an unpublished port of a floating IP. Every node responds to pings. The active node passes other packets to its stack. Other nodes may receive such packets during a failover. They refuse them, because their stack would forward them.
+/// Handles a packet to an unpublished port of a floating IP. Every node responds to pings. The active node
+/// passes other packets to its stack. Other nodes may receive such packets during a failover. They refuse
+/// them, because their stack would forward them.
 #[inline(never)]
 fn not_published<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let headers = &scratch.headers;

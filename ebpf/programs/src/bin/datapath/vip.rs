@@ -18,7 +18,8 @@ use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, drop, refuse};
 use crate::{flows, reply};
 
-/// How many backends are tried before the client is refused. Retries are needed only while nodes are dead or silent.
+/// How many backends are tried before the client is refused. Retries are needed only while nodes are dead or
+/// silent.
 const MAX_ATTEMPTS: u32 = 8;
 
 /// Handles a container's packet to a VIP of its network. `backends` is the VIP's number of backends.
@@ -158,7 +159,8 @@ fn endpoint<A: Family>(scratch: &Scratch<A>, address_be: A) -> Option<&'static E
     unsafe { ENDPOINTS.get(endpoint_key(scratch.network, address_be)) }
 }
 
-/// Whether the task accepts new flows. For UDP, a task on a silent node does too, because the datagram may belong to an existing flow.
+/// Whether the task accepts new flows. For UDP, a task on a silent node does too, because the datagram may
+/// belong to an existing flow.
 #[inline(always)]
 fn is_serving<A: Family>(scratch: &Scratch<A>, task_be: A) -> bool {
     let Some(endpoint) = endpoint(scratch, task_be) else {

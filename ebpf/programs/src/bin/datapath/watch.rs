@@ -102,7 +102,8 @@ fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropp
     let _result = SAMPLES.output::<Sample>(&sample, u64::from(BPF_RB_NO_WAKEUP));
 }
 
-/// Clears the fields that the next packet may leave unset. As a result, only the first samples of a `skep flows` run can contain stale data.
+/// Clears the fields that the next packet may leave unset. As a result, only the first samples of a
+/// `skep flows` run can contain stale data.
 #[inline(always)]
 pub fn forget<A: Family>(scratch: &mut Scratch<A>) {
     scratch.headers.l4 = 0;

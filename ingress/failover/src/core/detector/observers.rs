@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The max number of observers per node. In a swarm of up to 16 nodes, all nodes probe each other.
 pub const MAX_OBSERVERS: usize = 15;
 
-/// Assigns observers to every node by rendezvous hashing. All nodes with the same node list get the same result. When a node joins or leaves, few assignments change.
+/// Assigns observers to every node by rendezvous hashing. All nodes with the same node list get the same
+/// result. When a node joins or leaves, few assignments change.
 pub fn observers(nodes: &BTreeSet<u32>) -> BTreeMap<u32, BTreeSet<u32>> {
     nodes
         .iter()

@@ -1,8 +1,11 @@
-//! Decides how long a node may be silent before it is suspected to be dead. The timeout adapts, within fixed limits, to how regularly the node has responded. After the timeout, `core/detector.rs` holds a vote.
+//! Decides how long a node may be silent before it is suspected to be dead. The timeout adapts, within fixed
+//! limits, to how regularly the node has responded. After the timeout, `core/detector.rs` holds a vote.
 
 use std::time::Duration;
 
-/// The minimum timeout tolerates several lost probes in a row, or a stall of 300 ms. It is close to the lease duration, because after a failover, packets still go to the dead node's tasks until that node is marked as dead.
+/// The minimum timeout tolerates several lost probes in a row, or a stall of 300 ms. It is close to the lease
+/// duration, because after a failover, packets still go to the dead node's tasks until that node is marked as
+/// dead.
 pub const MIN_TIMEOUT: Duration = Duration::from_millis(450);
 /// Keeps the detection time below one second, including the vote.
 pub const MAX_TIMEOUT: Duration = Duration::from_millis(750);

@@ -10,9 +10,9 @@ use super::environment::Context;
 use super::holder_state::HolderState;
 use super::observer::{LEASE, Observer};
 use super::owner::{IncomingTransfer, Owner, RANK_WAIT, is_better, rank};
-use crate::core::held::{LeaseStatus, Reason};
+use crate::core::lease_status::{LeaseStatus, Reason};
 use crate::core::message::{Claim, ClaimResponse, Part, Tenure, Verdict};
-use crate::core::watched::Lease;
+use crate::core::probe_spec::Lease;
 
 /// The interval between the three transmissions of a release.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(20);

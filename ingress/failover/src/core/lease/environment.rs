@@ -7,7 +7,8 @@ use crate::core::detector::FailureDetector;
 
 /// The host state that the leases depend on.
 pub trait Environment {
-    /// Whether this node may take the address now: the interface exists and has carrier. `alone` means that the only other observer is silent. This node must then also confirm that it is still connected.
+    /// Whether this node may take the address now: the interface exists and has carrier. `alone` means that
+    /// the only other observer is silent. This node must then also confirm that it is still connected.
     fn may_hold(&mut self, index: u32, alone: bool) -> bool;
     /// The wall clock, for messages to users. No decision depends on it.
     fn unix_ms(&self) -> u64;

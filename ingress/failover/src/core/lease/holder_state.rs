@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::core::held::{LeaseStatus, Reason};
+use crate::core::lease_status::{LeaseStatus, Reason};
 use crate::core::message::Tenure;
 
 #[derive(Clone, Debug)]

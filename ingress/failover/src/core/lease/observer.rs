@@ -49,7 +49,9 @@ impl Observer {
         self.appointed = now;
     }
 
-    /// Grants or denies a claim. `is_owner` means that the claimant may hold the address. `is_one_of_two` means that there are only two observers. In that case, the holder need not wait after this node's restart, because any forgotten grant belonged to one of the two nodes.
+    /// Grants or denies a claim. `is_owner` means that the claimant may hold the address. `is_one_of_two`
+    /// means that there are only two observers. In that case, the holder need not wait after this node's
+    /// restart, because any forgotten grant belonged to one of the two nodes.
     pub fn decide(
         &mut self,
         from: u32,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::observer::LEASE;
 use crate::core::detector::FailureDetector;
-use crate::core::watched::Lease;
+use crate::core::probe_spec::Lease;
 
 /// A holder stops holding this long before its grants end. That allows for clock drift, and for the time to
 /// update the kernel.
@@ -26,7 +26,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
 const MIN_REMAINING_LEASE: Duration = Duration::from_millis(250);
 /// How long an owner gets no transfer after it has refused or released the address.
 const TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
-/// A candidate defers to higher-ranked candidates for this long in each `DEFER_PERIOD`. It competes for the rest of the period, because they may be unable to reach a majority.
+/// A candidate defers to higher-ranked candidates for this long in each `DEFER_PERIOD`. It competes for the
+/// rest of the period, because they may be unable to reach a majority.
 const DEFER_TIME: Duration = Duration::from_millis(200);
 const DEFER_PERIOD: Duration = Duration::from_millis(800);
 /// The max number of claims to remember. It covers all claims that can be sent during one lease.

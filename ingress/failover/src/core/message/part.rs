@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::core::held::Reason;
-use crate::core::watched::Lease;
+use crate::core::lease_status::Reason;
+use crate::core::probe_spec::Lease;
 
 /// The max lengths of a part's lists. The caller truncates or splits longer lists.
 pub const MAX_NODES: usize = 256;
@@ -78,7 +78,8 @@ pub struct ClaimResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Granted,
-    /// The grant belongs to the node `to` for the remaining time `left`. If `to` is `None`, the observer cannot grant the claim yet.
+    /// The grant belongs to the node `to` for the remaining time `left`. If `to` is `None`, the observer
+    /// cannot grant the claim yet.
     Denied {
         to: Option<u32>,
         left: Duration,

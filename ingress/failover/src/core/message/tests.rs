@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 use super::part::{MAX_HASHES, MAX_NODES};
 use super::*;
-use crate::core::held::Reason;
-use crate::core::watched::Lease;
+use crate::core::lease_status::Reason;
+use crate::core::probe_spec::Lease;
 
 fn key(byte: u8) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &[byte; 32])

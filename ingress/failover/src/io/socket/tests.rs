@@ -4,7 +4,7 @@ mod take_over;
 
 use super::*;
 use crate::core::keys::Keys;
-use crate::core::watched::Peer;
+use crate::core::probe_spec::Peer;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -1,4 +1,5 @@
-//! Groups labels by router, service and middleware, using the list of known labels ([`known_labels`]). Reports unknown, unsupported and duplicate labels.
+//! Groups labels by router, service and middleware, using the list of known labels ([`known_labels`]).
+//! Reports unknown, unsupported and duplicate labels.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! Normalizes the names of services, routers and middlewares for comparison.
 
-/// Returns a service's name as used in routes. As in Traefik's `provider.Normalize`, each run of non-alphanumeric characters becomes `-`, so `shop_web` becomes `shop-web`.
+/// Returns a service's name as used in routes. As in Traefik's `provider.Normalize`, each run of
+/// non-alphanumeric characters becomes `-`, so `shop_web` becomes `shop-web`.
 pub fn normalize(service: &str) -> String {
     let words = service
         .split(|character: char| !character.is_alphanumeric())

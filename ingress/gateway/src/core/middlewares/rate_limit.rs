@@ -94,7 +94,8 @@ impl RateLimit {
         }
         if buckets.len() >= MAX_SOURCES / SHARDS {
             buckets.retain(|_, bucket| self.tokens_at(bucket, now) < self.burst);
-            // An attacker may be using many addresses. Evict in bulk, so that not every request has to scan the map.
+            // An attacker may be using many addresses. Evict in bulk, so that not every request has to scan
+            // the map.
             if buckets.len() > MAX_SOURCES / SHARDS / 2 {
                 // Evict the fuller half of the buckets, whose sources have been idle longest or sent least.
                 // The others stay limited.

@@ -60,7 +60,8 @@ pub enum Kind {
 }
 
 impl Registry {
-    /// Builds the registry. Unchanged middlewares are reused from the previous registry, with their counters and caches. `target` resolves a target's name, as used by a given service, to its key.
+    /// Builds the registry. Unchanged middlewares are reused from the previous registry, with their counters
+    /// and caches. `target` resolves a target's name, as used by a given service, to its key.
     pub fn new(
         definitions: &[Definition<'_>],
         settings: &Settings,
@@ -107,7 +108,8 @@ impl Registry {
         (registry, problems)
     }
 
-    /// Returns the position in `entries` of a middleware that `service` defines. `name` must be in lower case.
+    /// Returns the position in `entries` of a middleware that `service` defines. `name` must be in lower
+    /// case.
     pub fn position(&self, service: &str, name: &str) -> Option<usize> {
         self.positions
             .get(&(service.to_string(), name.to_string()))

@@ -126,7 +126,8 @@ impl<'a> Translator<'a> {
         })
     }
 
-    /// Translates a named group. In Go, a name may be used twice and may begin with a digit. Such a group becomes an unnamed group.
+    /// Translates a named group. In Go, a name may be used twice and may begin with a digit. Such a group
+    /// becomes an unnamed group.
     fn named_group(&mut self) -> String {
         let name = self.take_while(usize::MAX, |byte| byte == b'_' || byte.is_ascii_alphanumeric());
         let is_usable = !name.starts_with(|first: char| first.is_ascii_digit()) && self.names.insert(name);

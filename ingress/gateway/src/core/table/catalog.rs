@@ -60,7 +60,8 @@ impl Catalog {
         }
     }
 
-    /// Parses a service's labels. Reuses the previous catalog's result if they are unchanged, because a new feed arrives with every change of any task.
+    /// Parses a service's labels. Reuses the previous catalog's result if they are unchanged, because a new
+    /// feed arrives with every change of any task.
     pub fn parse_labels(
         &mut self,
         service: &ExposedService,
@@ -178,7 +179,8 @@ impl Catalog {
         registry
     }
 
-    /// The ports that a router listens on. A router with TLS accepts only HTTPS. A router without TLS or entry points accepts only HTTP, because in Traefik it does not compete with routers that have TLS.
+    /// The ports that a router listens on. A router with TLS accepts only HTTPS. A router without TLS or
+    /// entry points accepts only HTTP, because in Traefik it does not compete with routers that have TLS.
     pub fn ports(&self, spec: &RouterSpec) -> Ports {
         let mut ports = self.settings.ports(&spec.entry_points);
         if spec.tls.is_some() && (ports.http || ports.https) {

@@ -1,6 +1,9 @@
-//! Connects a router to its middlewares and its service. Decides whether the router serves requests, responds with 503, or is dropped.
+//! Connects a router to its middlewares and its service. Decides whether the router serves requests, responds
+//! with 503, or is dropped.
 //!
-//! A router that Traefik would drop is dropped here too, for example when two services define one name differently. Other routers then get its requests. But a router with access control stays and responds with 503. Otherwise, a mistake in its labels would expose the service.
+//! A router that Traefik would drop is dropped here too, for example when two services define one name
+//! differently. Other routers then get its requests. But a router with access control stays and responds with 503.
+//! Otherwise, a mistake in its labels would expose the service.
 
 use std::sync::Arc;
 

@@ -30,7 +30,8 @@ impl Socket {
     }
 }
 
-/// Discards what the client still sends, and then closes the socket. Until then, the connection still counts against the client's limit.
+/// Discards what the client still sends, and then closes the socket. Until then, the connection still counts
+/// against the client's limit.
 ///
 /// If the socket were closed at once, the kernel would reply to further data with a reset. The client would
 /// lose the unread response, and see "connection reset" instead of "413 Content Too Large".

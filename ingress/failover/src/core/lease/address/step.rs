@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::{Address, RELEASE_INTERVAL, fingerprint};
 use crate::core::detector::FailureDetector;
-use crate::core::held::Reason;
 use crate::core::lease::owner::{Decision, RENEW_INTERVAL, RETRY_INTERVAL, is_one_of_two};
 use crate::core::lease::{Context, LEASE};
+use crate::core::lease_status::Reason;
 use crate::core::message::{Claim, Part};
 
 /// The holder's timeout on nodes that receive no claims. These nodes get an announcement once per second.

@@ -6,8 +6,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::*;
-use crate::core::held::Reason;
-use crate::core::watched::Lease;
+use crate::core::lease_status::Reason;
+use crate::core::probe_spec::Lease;
 
 const ADDRESS: u32 = 7;
 const NODES: u32 = 5;

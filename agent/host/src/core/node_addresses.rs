@@ -43,7 +43,9 @@ pub fn is_local_address(address: IpAddr, interfaces: &[Interface]) -> bool {
 }
 
 impl NodeAddresses {
-    /// Whether the advertised address belongs to another host. An address behind NAT was never on a NIC (`was_on_nic` is false). Such an address remains valid as long as this host has the local data path address.
+    /// Whether the advertised address belongs to another host. An address behind NAT was never on a NIC
+    /// (`was_on_nic` is false). Such an address remains valid as long as this host has the local data path
+    /// address.
     fn is_lost(&self, was_on_nic: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
         !is_local_address(self.advertise.ip(), interfaces)
             && (was_on_nic || !is_local_address(local_address(nat, self.data_path), interfaces))
@@ -53,7 +55,8 @@ impl NodeAddresses {
     /// address of this host.
     ///
     /// # Errors
-    /// Fails if an option is invalid or missing. A separate data path is never moved to another NIC automatically.
+    /// Fails if an option is invalid or missing. A separate data path is never moved to another NIC
+    /// automatically.
     pub fn resolve(
         &self,
         options: &AddressOptions,
