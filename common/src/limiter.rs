@@ -6,7 +6,7 @@
 //! - [`core::table`] chooses what to evict when all permits are taken.
 //! - [`FairLimiter`] applies these rules to async tasks, which end when their permit is evicted.
 
-pub mod core;
+pub(crate) mod core;
 mod io;
 
 pub use self::core::source::Source;

@@ -3,9 +3,9 @@
 //! resolv.conf. `core/quota.rs` limits the queries of clients outside the swarm. Callers pass in the time and
 //! random numbers.
 
-pub mod cache;
+pub(crate) mod cache;
 pub mod lookup;
-pub mod message;
-pub mod quota;
-pub mod reply_cache;
+pub(crate) mod message;
+pub(crate) mod quota;
+pub(crate) mod reply_cache;
 pub mod resolv_conf;

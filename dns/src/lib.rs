@@ -26,9 +26,9 @@ pub mod external;
 mod fuzz;
 mod io;
 mod metrics;
-pub mod server;
+mod server;
 mod service;
-pub mod table;
+mod table;
 pub mod zones;
 
 pub use external::{ExternalServer, ListenStatus};

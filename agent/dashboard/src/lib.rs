@@ -6,9 +6,9 @@
 //! - [`core`] checks access tokens, decides which requests reach the API, and redacts the responses.
 
 pub mod controller;
-pub mod core;
+mod core;
 mod io;
-pub mod serve;
+mod serve;
 
 pub use self::core::token;
 pub use io::tls::{CertificateError, CertificateLookup, fingerprint};

@@ -10,5 +10,5 @@ pub mod core;
 pub mod engine;
 pub mod gateway_files;
 pub mod socket;
-pub mod swarm_mode_cleanup;
+mod swarm_mode_cleanup;
 pub mod task_files;

@@ -10,12 +10,12 @@
 //! - [`agent_report`]: the data from the running agent.
 //! - [`report`]: the output.
 
-pub mod agent_report;
+pub(crate) mod agent_report;
 pub mod engine;
-pub mod firewall;
-pub mod host;
-pub mod iptables;
-pub mod nft;
-pub mod open_ports;
+pub(crate) mod firewall;
+pub(crate) mod host;
+pub(crate) mod iptables;
+pub(crate) mod nft;
+pub(crate) mod open_ports;
 pub mod report;
-pub mod rule_eval;
+pub(crate) mod rule_eval;

@@ -6,4 +6,4 @@
 
 pub mod backup;
 pub mod engine;
-pub mod host;
+pub(crate) mod host;

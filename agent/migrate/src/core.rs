@@ -1,25 +1,25 @@
 //! Pure functions that turn a Docker Swarm manager's files into Skep's state, and into a migration plan for
 //! users. `export` turns a running stack into a stack file.
 
-pub mod baseline;
-pub mod decrypt;
-pub mod downtime;
+pub(crate) mod baseline;
+pub(crate) mod decrypt;
+pub(crate) mod downtime;
 pub mod export;
-pub mod firewall;
-pub mod forwarded_ports;
-pub mod groups;
-pub mod import;
-pub mod inventory;
+pub(crate) mod firewall;
+pub(crate) mod forwarded_ports;
+pub(crate) mod groups;
+pub(crate) mod import;
+pub(crate) mod inventory;
 mod network_differences;
-pub mod notes;
-pub mod plan;
+pub(crate) mod notes;
+pub(crate) mod plan;
 pub(crate) mod protobuf;
-pub mod prune_protection;
-pub mod requirements;
-pub mod serving;
-pub mod steps;
-pub mod store;
-pub mod swarmkit;
-pub mod translate;
-pub mod undo;
+pub(crate) mod prune_protection;
+pub(crate) mod requirements;
+pub(crate) mod serving;
+pub(crate) mod steps;
+pub(crate) mod store;
+pub(crate) mod swarmkit;
+pub(crate) mod translate;
+pub(crate) mod undo;
 mod wal;

@@ -9,7 +9,7 @@
 
 pub mod core;
 pub mod engine;
-pub mod io;
+mod io;
 pub mod port_forwarding;
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
 mod collect;
-pub mod core;
+pub(crate) mod core;
 mod endpoints;
 mod io;
 mod server;

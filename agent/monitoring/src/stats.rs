@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::context::{HostContext, NodeContext};
 
-pub mod core;
-pub mod io;
+pub(crate) mod core;
+pub(crate) mod io;
 
 /// How long Docker's data root is cached, and the timeout for querying it.
 const DATA_ROOT_TTL: Duration = Duration::from_secs(60);

@@ -5,4 +5,4 @@
 //! The container has no access to Docker or to this node's files. It gets all it needs through one socket.
 
 pub mod core;
-pub mod io;
+pub(crate) mod io;

@@ -14,10 +14,10 @@
 //! - [`resolvers`] serves DNS inside containers, and [`connectivity`] tests the paths to other nodes.
 
 mod bridges;
-pub mod connectivity;
+mod connectivity;
 pub mod core;
 mod default_routes;
-pub mod driver;
+mod driver;
 mod egress_ipv6;
 mod error;
 mod external_dns;
@@ -33,9 +33,9 @@ pub mod io;
 mod local_networks;
 mod reconciler;
 mod remove;
-pub mod resolvers;
+mod resolvers;
 mod start;
-pub mod tunnel;
+mod tunnel;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

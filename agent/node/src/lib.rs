@@ -16,15 +16,15 @@
 //! problem to the leader.
 
 pub mod agent;
-pub mod core;
+mod core;
 pub mod daemon;
-pub mod io;
-pub mod logs;
-pub mod member;
-pub mod reconciler;
-pub mod reverse_tunnel;
-pub mod session;
+mod io;
+mod logs;
+mod member;
+mod reconciler;
+mod reverse_tunnel;
+mod session;
 pub mod shutdown;
 pub mod socket_relay;
 pub mod state;
-pub mod state_store;
+mod state_store;

@@ -10,14 +10,14 @@
 //!
 //! After a restart of the agent, a job starts over. Only a restore resumes where it stopped.
 
-pub mod client;
+pub(crate) mod client;
 mod job;
 pub mod recovery;
 mod restore;
 mod restore_test;
 mod s3;
 mod save;
-pub mod scratch;
+pub(crate) mod scratch;
 pub mod worker;
 
 use std::sync::Arc;

@@ -14,7 +14,7 @@
 
 pub mod backups;
 mod context;
-pub mod error;
+mod error;
 pub mod freezer;
 pub mod identity;
 pub mod leases;

@@ -10,7 +10,7 @@
 //!   an automatic one safe.
 
 pub mod requests;
-pub mod rounds;
+pub(crate) mod rounds;
 mod source;
 mod standby;
 pub mod store;

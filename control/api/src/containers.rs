@@ -6,7 +6,7 @@
 //! does (`remote.rs`). Responses show the swarm's networks instead of the local Docker networks that
 //! represent them.
 
-pub mod default_route;
+pub(crate) mod default_route;
 mod rewrite;
 mod task_filter;
 

@@ -2,7 +2,7 @@
 //! whenever a container is accessed from another node. Defines the filters, and decides when a slow client is
 //! disconnected.
 
-pub mod log;
+pub(crate) mod log;
 
 use std::convert::Infallible;
 use std::sync::Arc;

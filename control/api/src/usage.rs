@@ -1,7 +1,7 @@
 //! Serves `/skep/measures`, the resource usage of all nodes and their tasks. A manager queries each node,
 //! with a timeout. It caches the responses briefly, so that additional clients cause no additional requests.
 
-pub mod cache;
+pub(crate) mod cache;
 
 use std::sync::Arc;
 use std::time::Duration;

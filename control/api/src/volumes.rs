@@ -2,8 +2,8 @@
 //! named volumes, even if an old Docker Engine would remove them. The Engine serves all other requests.
 //! `volumes/all_nodes.rs` handles the volumes of all nodes.
 
-pub mod all_nodes;
-pub mod moves;
+pub(crate) mod all_nodes;
+pub(crate) mod moves;
 
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@
 //! One task builds the snapshot of the swarm for all readers, and ends when the last reader has gone. A slow
 //! reader gets fewer events, each with all changes since the previous event.
 
-pub mod shared_state;
+pub(crate) mod shared_state;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -13,7 +13,7 @@
 //! [`health`] has the health rules of `skep status`, and [`explain`] says why a task is pending.
 
 pub mod abandoned_joins;
-pub mod apply;
+mod apply;
 pub mod assign;
 pub mod authorization;
 pub mod awaited_nodes;
@@ -46,14 +46,14 @@ pub mod overview;
 pub mod placement;
 pub mod plan;
 mod quarantine;
-pub mod response_cache;
+mod response_cache;
 pub mod restore;
 pub mod restore_warning;
-pub mod rollout;
+mod rollout;
 pub mod root_ca;
 mod scheduler;
 pub mod secret_config;
-pub mod shared_map;
+mod shared_map;
 pub mod size_limits;
 pub mod snapshot;
 pub mod state;

@@ -1,7 +1,7 @@
 //! The managers' rules for networks: published ports, floating IPs, encryption, connectivity between nodes,
 //! and DNS zones.
 
-pub mod affinity;
+pub(crate) mod affinity;
 pub mod allow_list;
 pub mod connectivity;
 pub mod dns_zones;

@@ -1,4 +1,4 @@
 //! Talks to the ACME server: the protocol ([`acme`]) and the HTTPS client ([`http`]).
 
 pub mod acme;
-pub mod http;
+pub(crate) mod http;

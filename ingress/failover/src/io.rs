@@ -3,10 +3,10 @@
 //! still up.
 
 pub mod clock;
-pub mod datagrams;
-pub mod echo;
-pub mod priority;
+pub(crate) mod datagrams;
+pub(crate) mod echo;
+pub(crate) mod priority;
 mod send_buffer;
-pub mod sink;
-pub mod socket;
-pub mod thread;
+pub(crate) mod sink;
+pub(crate) mod socket;
+pub(crate) mod thread;

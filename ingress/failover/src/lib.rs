@@ -16,7 +16,7 @@
 //! - [`io::thread`] sends and receives with high priority ([`io::priority`]). The thread gets its
 //!   configuration from a watch channel, and reports each result to the [`Sink`] first.
 
-pub mod core;
+mod core;
 #[cfg(test)]
 mod fuzz;
 pub mod io;

@@ -14,24 +14,24 @@
 //! - [`settings`] reads the labels `skep.gateway.*`. [`table`] finds the router for a request.
 //! - [`meter`] counts requests, and [`report`] describes the routes for users.
 
-pub mod balance;
+pub(crate) mod balance;
 pub mod chain;
-pub mod compression;
-pub mod eviction;
-pub mod forwarding;
-pub mod framing;
+pub(crate) mod compression;
+pub(crate) mod eviction;
+pub(crate) mod forwarding;
+pub(crate) mod framing;
 pub mod known_labels;
-pub mod labels;
-pub mod meter;
+pub(crate) mod labels;
+pub(crate) mod meter;
 pub mod middlewares;
-pub mod path;
-pub mod pattern;
+pub(crate) mod path;
+pub(crate) mod pattern;
 pub mod problem;
-pub mod proxy_protocol;
+pub(crate) mod proxy_protocol;
 pub mod report;
 pub mod request;
-pub mod request_target;
-pub mod rule;
+pub(crate) mod request_target;
+pub(crate) mod rule;
 pub mod settings;
 pub mod table;
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! - [`message`]: the alert's JSON body.
 //! - [`status`]: the output of `skep alert ls` and `skep status`.
 
-pub mod message;
+pub(crate) mod message;
 pub mod status;
-pub mod tracker;
+pub(crate) mod tracker;
 pub mod webhook;

@@ -3,10 +3,10 @@
 //! single path, and `connectivity/messages.rs` has the messages.
 //! `control/orchestrator/src/network/connectivity.rs` decides which nodes test each other.
 
-pub mod frame;
-pub mod manager_dials;
+pub(crate) mod frame;
+pub(crate) mod manager_dials;
 pub mod messages;
-pub mod path_check;
+pub(crate) mod path_check;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};

@@ -7,7 +7,7 @@
 //! - [`mesh`]: the changes to the data plane of a migrated host.
 
 pub mod host;
-pub mod mesh;
+pub(crate) mod mesh;
 pub mod rules;
 pub mod table;
 pub mod targets;

@@ -8,8 +8,8 @@
 //! - [`foreign`]: whether packets with another node's source address arrive;
 //! - [`shown`]: the active node of each address, for `skep floating-ip ls`.
 
-pub mod address_plan;
-pub mod announce;
-pub mod dsr_check;
+pub(crate) mod address_plan;
+pub(crate) mod announce;
+pub(crate) mod dsr_check;
 pub mod ended_tasks;
 pub mod status;

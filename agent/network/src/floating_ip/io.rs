@@ -2,12 +2,12 @@
 //! them in clouds. At a takeover, `probe_sink.rs` sends ARP and updates the kernel's maps. `router_check.rs`
 //! checks the router, and `dsr_check.rs` tests mode `dsr`.
 
-pub mod address_reconciler;
+pub(crate) mod address_reconciler;
 pub mod anycast;
-pub mod dsr_check;
-pub mod hook;
-pub mod interfaces;
-pub mod probe_sink;
-pub mod provider;
-pub mod raw_socket;
-pub mod router_check;
+pub(crate) mod dsr_check;
+pub(crate) mod hook;
+pub(crate) mod interfaces;
+pub(crate) mod probe_sink;
+pub(crate) mod provider;
+pub(crate) mod raw_socket;
+pub(crate) mod router_check;

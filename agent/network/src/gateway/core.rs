@@ -1,4 +1,4 @@
 //! Pure functions that build the configuration for this node's gateway and sum its counters.
 
-pub mod config;
+pub(crate) mod config;
 pub mod stats;

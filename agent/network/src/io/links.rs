@@ -4,7 +4,7 @@
 
 mod ingress_ipv6;
 mod ipv6_routes;
-pub mod parse;
+pub(crate) mod parse;
 mod repair;
 mod tunnel;
 

@@ -13,10 +13,10 @@
 //!   with the disk.
 //! - `apply/volume_records.rs` issues generations and stores the reports.
 
-pub mod assignments;
+pub(crate) mod assignments;
 pub mod candidates;
 pub mod decision;
 pub mod group;
 pub mod lookup;
 pub mod node;
-pub mod placement;
+pub(crate) mod placement;

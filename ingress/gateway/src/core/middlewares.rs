@@ -6,7 +6,7 @@
 
 mod allow_list;
 mod basic_auth;
-pub mod context;
+pub(crate) mod context;
 mod error_pages;
 mod forward_auth;
 mod headers;
@@ -15,8 +15,8 @@ mod paths;
 mod proxy_options;
 mod rate_limit;
 mod redirects;
-pub mod registry;
-pub mod resolve;
+pub(crate) mod registry;
+pub(crate) mod resolve;
 mod source;
 
 use std::sync::Arc;
