@@ -1,7 +1,7 @@
 //! The test harness: clusters of nodes in network namespaces on one machine, for tests, demos and benchmarks.
 //!
 //! A cluster consists of a switch, a client and some nodes on one L2 segment. Each of them has its own
-//! namespaces ([`space`]).
+//! namespaces ([`namespaces`]).
 //!
 //! - [`cluster`] builds a cluster from [`node`], [`network`] and [`router`]. Each node runs dockerd, the
 //!   agent and the docker CLI.
@@ -12,8 +12,8 @@
 //! - [`client`] sends requests from outside the swarm, and [`session`] measures long-lived and new
 //!   connections.
 //! - [`pause`] stops or starves a node's processes. [`small_disk`] gives an agent a disk that tests can fill.
-//! - [`watcher`] finds the nodes that answer ARP, [`overhear`] looks for unencrypted traffic, and [`flows`]
-//!   reads `skep flows`.
+//! - [`arp_watcher`] finds the nodes that answer ARP, [`sniffer`] looks for unencrypted traffic, and
+//!   [`flows`] reads `skep flows`.
 //! - [`images`] builds the test images. [`testbox`] builds the static program that runs inside nodes and
 //!   images.
 //! - [`acme`], [`registry`], [`prometheus`] and [`webhook`] run the outside servers for certificates, images,

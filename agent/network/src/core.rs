@@ -5,7 +5,6 @@
 //! All functions are pure: they use no clock, socket or file.
 //!
 //! In reading order:
-//! - [`wire`]: the requests and responses between Docker and a network driver.
 //! - [`records`]: the driver's saved state, and the checks of Docker's requests.
 //! - [`ports`]: the published ports of the swarm.
 //! - [`ingress_ipv6`]: the local containers that serve IPv6 clients.
@@ -25,6 +24,8 @@
 //! - [`routers`]: the containers that route for other networks.
 //! - [`tables`]: builds the data plane's tables from assignments, liveness and local endpoints.
 //! - [`flow_summary`]: adds names to the connections that `skep flows` shows.
+//! - [`dns_records`], [`dns_zones`]: the names that containers and external clients can resolve.
+//! - [`floating_ips`]: chooses the interface for each floating IP.
 //! - [`firewall`]: the text of the node's nftables table.
 //! - [`port_forwarding`]: the rules that forward published ports to other hosts during a migration from
 //!   Docker Swarm.

@@ -21,7 +21,7 @@ use skep_model::{
 use skep_orchestrator::labels::Scope;
 
 use crate::core::container::is_predefined;
-use crate::core::dto::network::{driver_name, inspect as shown};
+use crate::core::dto::network::{driver_name, inspect as network_dto};
 use crate::core::filter::Filters;
 use crate::core::query::Query;
 use crate::core::{engine_compat, unsupported};
@@ -75,7 +75,7 @@ async fn list(api: &Api, call: ApiRequest, query: &Query) -> ApiResult {
     let overlays = local_networks
         .overlays()
         .filter(|overlay| matches_filters(overlay, &filters, &used));
-    networks.extend(overlays.map(|overlay| shown(overlay, None)));
+    networks.extend(overlays.map(|overlay| network_dto(overlay, None)));
     ok(&networks)
 }
 

@@ -34,6 +34,7 @@ pub struct World {
 impl World {
     /// A manager and a worker with the network `app`, the secret `key`, the config `conf`, and two tasks of
     /// the service `web`.
+    #[expect(clippy::new_without_default, reason = "a new world is not empty")]
     pub fn new() -> World {
         let mut world = World {
             state: ClusterState::default(),
@@ -246,7 +247,7 @@ pub fn service_spec(name: &str) -> ServiceSpec {
         "Mode": {"Replicated": {"Replicas": 2}},
         "EndpointSpec": {"Ports": [{"Protocol": "tcp", "TargetPort": 80}]},
     });
-    serde_json::from_value(spec).unwrap()
+    serde_json::from_value(spec).expect("the spec is valid")
 }
 
 fn first_changes() -> Vec<Change> {
@@ -263,7 +264,7 @@ fn first_changes() -> Vec<Change> {
         let spec = serde_json::from_value(serde_json::json!({"Name": name, "Data": "YQ=="}));
         let id = format!("id-{name}");
         let kind = kind as i32;
-        let spec = spec.unwrap();
+        let spec = spec.expect("the spec is valid");
         Change::CreatePayload(CreatePayload { id, kind, spec })
     };
     let id = "id-web".to_string();

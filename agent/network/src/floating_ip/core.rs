@@ -1,12 +1,10 @@
 //! The rules of floating IPs, as pure functions without clocks or sockets.
 //!
-//! - [`home`]: which interface of this node an address belongs on;
+//! - [`address_plan`]: which addresses and routes to add or remove;
 //! - [`announce`]: the packets that announce an address, and when they are sent;
-//! - [`anycast`]: when this node withdraws its BGP routes;
-//! - [`carry`]: which addresses and routes to add or remove;
-//! - [`ended`]: this node's ended tasks, which other nodes must stop using at once;
-//! - [`foreign`]: whether packets with another node's source address arrive;
-//! - [`shown`]: the active node of each address, for `skep floating-ip ls`.
+//! - [`dsr_check`]: whether packets with another node's source address arrive;
+//! - [`ended_tasks`]: this node's ended tasks, which other nodes must stop using at once;
+//! - [`status`]: the active node of each address, for `skep floating-ip ls`.
 
 pub(crate) mod address_plan;
 pub(crate) mod announce;

@@ -21,27 +21,23 @@ async fn handle(channel: &mut Channel) -> Result<(), Error> {
     let stream = inherited_socket(io::stdout()).map_err(Error::worker)?;
     let (request, options) = channel.request().await?;
     match request {
-        Request::Measure { dir: dir } => return channel.respond(measure(&dir, options).await?).await,
-        Request::Receive { dir: dir } => receive(stream, &dir, options).await?,
+        Request::Measure { dir } => return channel.respond(measure(&dir, options).await?).await,
+        Request::Receive { dir } => receive(stream, &dir, options).await?,
         Request::SendBack { location, number, at } => {
             send_back(stream, &location, number, at, options).await?
         }
-        Request::Unpack {
-            location,
-            at,
-            dirs: dirs,
-        } => unpack(&location, at, dirs, options).await?,
-        Request::Standby { location, dirs: dirs } => {
+        Request::Unpack { location, at, dirs } => unpack(&location, at, dirs, options).await?,
+        Request::Standby { location, dirs } => {
             let (status, mut progress) = watch::channel(StandbyStatus::default());
             let work = async { Err(run_standby(stream, &location, dirs, options, status).await) };
             return channel.with_progress(&mut progress, work).await;
         }
-        Request::Send { dir: dir } => {
+        Request::Send { dir } => {
             let (progress_tx, progress) = watch::channel(Progress::default());
             let sender = Sender::start(stream, &dir, options, progress_tx).await?;
             return serve_sender(channel, sender, progress).await;
         }
-        Request::Replicate { dirs: dirs } => {
+        Request::Replicate { dirs } => {
             return serve_replicator(channel, Replicator::start(stream, dirs, options).await?).await;
         }
     }

@@ -207,7 +207,7 @@ pub async fn fetch(
         .get(&recovery_point.replication_id)
         .cloned();
     let assignment = assignment.ok_or_else(|| VolumeError::permanent("the copy was removed"))?;
-    for VolumeDir { volume, dir: dir } in dirs {
+    for VolumeDir { volume, dir } in dirs {
         let handshake = Handshake {
             recovery_point: Some(recovery_point.at),
             ..handshake(store, &assignment, volume)

@@ -86,10 +86,7 @@ impl IpRecv for Tun {
         &'a mut self,
         pool: &mut PacketBufPool,
     ) -> io::Result<impl Iterator<Item = Packet<Ip>> + Send + 'a> {
-        let Self {
-            device,
-            overflow: overflow,
-        } = self;
+        let Self { device, overflow } = self;
         let mut packets = Vec::new();
         device
             .async_io(Interest::READABLE, |device| {

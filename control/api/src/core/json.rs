@@ -25,10 +25,10 @@ impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ReadError::Rejected(text) => f.write_str(text),
-            ReadError::WrongType { path: path, reason } if path.is_empty() => {
+            ReadError::WrongType { path, reason } if path.is_empty() => {
                 write!(f, "invalid JSON: {reason}")
             }
-            ReadError::WrongType { path: path, reason } => write!(f, "invalid JSON: {path}: {reason}"),
+            ReadError::WrongType { path, reason } => write!(f, "invalid JSON: {path}: {reason}"),
         }
     }
 }
@@ -65,7 +65,7 @@ impl Error for ReadError {
 impl ReadError {
     fn with_parent(self, name: &str) -> ReadError {
         match self {
-            ReadError::WrongType { path: path, reason } => ReadError::WrongType {
+            ReadError::WrongType { path, reason } => ReadError::WrongType {
                 path: match path.as_str() {
                     "" => name.to_string(),
                     inner if inner.starts_with('[') => format!("{name}{inner}"),

@@ -176,10 +176,7 @@ impl Engine {
     /// The Engine's version range. Waits for the Engine only if nothing is cached. A stale value is refreshed
     /// in the background.
     pub async fn version_range(&self) -> Result<EngineRange, EngineError> {
-        let VersionCache {
-            requested_at: requested_at,
-            range,
-        } = *self.version_cache.lock();
+        let VersionCache { requested_at, range } = *self.version_cache.lock();
         let Some(range) = range else {
             return self.fetch_version_range().await;
         };

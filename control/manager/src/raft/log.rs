@@ -46,7 +46,7 @@ const MAX_APPEND_BYTES: u64 = 1 << 20;
 pub struct LogStore {
     shared: Arc<Shared>,
     writer: Arc<Writer>,
-    /// See [`LogStore::purge_behind`].
+    /// The last entry of the snapshot on disk. Only entries up to it may be purged.
     snapshot_end: Option<watch::Receiver<Option<LogId>>>,
 }
 

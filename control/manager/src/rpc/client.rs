@@ -364,7 +364,7 @@ impl SessionClient {
                     let Some(message) = message else {
                         return Err(HandleDropped);
                     };
-                    for wire_message in self.to_wire(message) {
+                    for wire_message in self.encode(message) {
                         if outgoing.send(wrap_message(wire_message)).await.is_err() {
                             return Ok("the session broke".to_string());
                         }
@@ -414,7 +414,7 @@ impl SessionClient {
         })
     }
 
-    fn to_wire(&mut self, message: NodeMessage) -> Vec<AgentMessage> {
+    fn encode(&mut self, message: NodeMessage) -> Vec<AgentMessage> {
         match message {
             NodeMessage::Report(reports) => Report::split(reports)
                 .into_iter()

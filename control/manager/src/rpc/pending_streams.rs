@@ -105,7 +105,7 @@ impl<T> PendingStreams<T> {
         if waiting.get(id)?.node_id != node_id {
             return None;
         }
-        let Waiter { sender: sender, .. } = waiting.remove(id)?;
+        let Waiter { sender, .. } = waiting.remove(id)?;
         let others = waiting.values_mut().filter(|other| other.node_id == node_id);
         others.for_each(|other| other.is_node_busy = true);
         (!sender.is_closed()).then_some(sender)

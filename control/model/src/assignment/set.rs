@@ -39,8 +39,8 @@ pub struct AssignmentsMessage {
     /// session.
     #[prost(bytes, tag = "5")]
     pub peers_digest: Vec<u8>,
-    /// Whether the changes of this COMPLETE message apply to [`Assignments::kept_peers`] instead of an empty
-    /// set. The leader sets this if it recognized the node's digest.
+    /// Whether the changes of this COMPLETE message apply to [`Assignments::cached_peers`] instead of an
+    /// empty set. The leader sets this if it recognized the node's digest.
     #[prost(bool, tag = "6")]
     pub keeps_peers: bool,
 }

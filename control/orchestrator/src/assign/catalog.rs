@@ -168,7 +168,7 @@ impl Catalog {
         }
     }
 
-    /// Returns a view of the peers that a node with this digest has cached ([`Assignments::kept_peers`]).
+    /// Returns a view of the peers that a node with this digest has cached ([`Assignments::cached_peers`]).
     /// Returns `None` if the catalog does not recognize the digest.
     pub fn cached_peers(&self, digest: &[u8]) -> Option<View> {
         let mut candidates = [&self.peers].into_iter().chain(&self.initial_peers);

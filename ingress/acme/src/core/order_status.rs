@@ -96,7 +96,7 @@ pub fn next_action<'a>(
 
 /// The lowest Raft index that the nodes with a gateway have applied, ignoring nodes that are down. Returns
 /// `None` if no gateway runs, in which case validation would fail. `tables` comes from
-/// [`skep_control::ManagerApi::applied_indexes`].
+/// [`skep_manager::ManagerApi::applied_indexes`].
 pub fn gateway_applied_index(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
     let gateway = gateway(state)?;
     let tasks = state

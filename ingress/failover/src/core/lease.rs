@@ -7,7 +7,7 @@
 //! The holder keeps sending claims to the *observers*, the nodes that vote on the address. An observer grants
 //! the address to one node at a time. A grant lasts for [`LEASE`] from the receipt of the claim. A node holds
 //! the address while it has unexpired grants from a majority of the observers. The holder counts its lease
-//! from the *sending* of its claims, and subtracts [`MARGIN`]. It therefore lets go before the grants expire,
+//! from the *sending* of its claims, and subtracts `MARGIN`. It therefore lets go before the grants expire,
 //! even if packets are lost or late. Any two majorities share an observer, so two nodes never hold the
 //! address at once. Clocks need not show the same time, but must run at the same speed.
 //!
@@ -45,7 +45,6 @@ use crate::core::probe_spec::Lease;
 use address::Address;
 pub use environment::{Context, Environment};
 pub use observer::LEASE;
-pub use owner::MARGIN;
 
 /// One node's state for all leases.
 #[derive(Debug)]

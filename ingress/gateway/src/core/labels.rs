@@ -19,7 +19,7 @@ use crate::feed::Labels;
 pub use group::{MiddlewareSpec, group_labels};
 pub use names::{lookup_key, normalize};
 pub use options::{Fields, Options, flag, list};
-pub use routers::{RouterSpec, ServiceRef, TlsSpec};
+pub use routers::{RouterSpec, ServiceRef};
 pub use targets::{Scheme, Sticky, TargetSpec};
 
 /// The parsed labels of one service.

@@ -1,5 +1,6 @@
 //! Tests the parsing of labels, with and without Traefik's defaults.
 
+use super::routers::TlsSpec;
 use super::*;
 use crate::core::known_labels::{self, Support};
 use crate::core::test_util::labels;
