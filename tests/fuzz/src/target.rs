@@ -127,7 +127,7 @@ impl Target {
         std::fs::write(&file, input).expect("save the failing input");
         format!(
             "This input of seed {seed} {why}\n\n{}\n\nTo run only this input: {INPUT}={} cargo xtask test fuzz --part {}\n\
-             Once the fault is mended, add the input to {}",
+             Once the bug is fixed, add the input to {}",
             corpus::escape(input),
             file.display(),
             self.name,
