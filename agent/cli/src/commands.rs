@@ -275,6 +275,7 @@ fn select_host(cli: &Cli, is_hidden: bool) -> anyhow::Result<()> {
             | Command::DockerSocket { .. }
             | Command::Doctor(_)
             | Command::Migrate { .. }
+            | Command::Test { .. }
             | Command::Volume {
                 command: volume::VolumeCommand::Unpack(_)
             }

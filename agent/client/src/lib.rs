@@ -116,7 +116,7 @@ impl Lines {
 
 /// Opens a streaming response.
 pub async fn follow(path: &str) -> anyhow::Result<Lines> {
-    let endpoint = Endpoint::current()?;
+    let endpoint = log_in().await?;
     let result = timeout(
         REQUEST_TIMEOUT,
         send(&endpoint, build_request(Method::GET, path, Bytes::new())?),
@@ -138,7 +138,7 @@ pub async fn follow(path: &str) -> anyhow::Result<Lines> {
 /// Upgrades a request to a raw connection into the swarm. Returns a description of the target, and the
 /// connection.
 pub async fn upgrade(path: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> {
-    let endpoint = Endpoint::current()?;
+    let endpoint = log_in().await?;
     let request = Request::get(path)
         .header("Host", "skep")
         .header("Connection", "Upgrade")
@@ -166,13 +166,20 @@ fn build_request(method: Method, path: &str, body: Bytes) -> anyhow::Result<Requ
 }
 
 async fn call(request: Request<Full<Bytes>>, limit: Duration) -> anyhow::Result<Bytes> {
-    let endpoint = Endpoint::current()?;
+    exchange(&log_in().await?, request, limit).await
+}
+
+async fn exchange(
+    endpoint: &Endpoint,
+    request: Request<Full<Bytes>>,
+    limit: Duration,
+) -> anyhow::Result<Bytes> {
     let path = request.uri().to_string();
     let exchange = async {
-        let mut connection = connect(&endpoint).await?;
+        let mut connection = connect(endpoint).await?;
         let response = connection.send_request(request).await;
-        let response = response.with_context(|| disconnected_message(&endpoint))?;
-        let body = read_response(&endpoint, &path, response).await;
+        let response = response.with_context(|| disconnected_message(endpoint))?;
+        let body = read_response(endpoint, &path, response).await;
         if endpoint.is_remote() {
             *IDLE.lock().await = Some(connection);
         }
@@ -180,7 +187,18 @@ async fn call(request: Request<Full<Bytes>>, limit: Duration) -> anyhow::Result<
     };
     timeout(limit, exchange)
         .await
-        .with_context(|| timeout_message(&endpoint))?
+        .with_context(|| timeout_message(endpoint))?
+}
+
+/// Returns the selected endpoint. For SSH, first opens a connection unless one is idle. The login may wait for
+/// the user, so it must not count against the timeout of a request.
+async fn log_in() -> anyhow::Result<Endpoint> {
+    let endpoint = Endpoint::current()?;
+    if endpoint.is_remote() && IDLE.lock().await.is_none() {
+        let ping = build_request(Method::GET, "/_ping", Bytes::new())?;
+        exchange(&endpoint, ping, LONG_REQUEST_TIMEOUT).await?;
+    }
+    Ok(endpoint)
 }
 
 async fn send(endpoint: &Endpoint, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Incoming>> {
