@@ -23,7 +23,7 @@ const FILE_NAME_FORMAT: &str = "skep-%Y%m%d-%H%M%S.backup";
 #[derive(Debug, clap::Args)]
 pub struct Options {
     /// The file to write, such as swarm.backup. With --keep: the folder for the backups
-    #[arg(required_unless_present = "show_key", value_parser = parse_destination)]
+    #[arg(required_unless_present = "show_key")]
     file: Option<PathBuf>,
     /// Write a new file into the folder, and keep only the newest COUNT backups there
     #[arg(long, value_name = "COUNT")]
@@ -33,20 +33,23 @@ pub struct Options {
     show_key: bool,
 }
 
-/// Refuses a bare word such as `ls`, which is more likely meant as a subcommand.
-fn parse_destination(text: &str) -> Result<PathBuf, String> {
-    if text.contains(['/', '.']) {
-        return Ok(text.into());
-    }
-    Err(format!(
-        "'skep backup' has no subcommands. To save the swarm under this name, write ./{text}. 'skep volume backups' lists the backups of volumes"
-    ))
+/// Refuses a bare word such as `ls` as the file, because it is more likely meant as a subcommand.
+fn check_file_name(file: &Path) -> anyhow::Result<()> {
+    let name = file.to_string_lossy();
+    anyhow::ensure!(
+        name.contains(['/', '.']),
+        "'skep backup' has no subcommands. To save the swarm under this name, write ./{name}. 'skep volume backups' lists the backups of volumes"
+    );
+    Ok(())
 }
 
 /// # Errors
 /// This node is not a manager, the swarm has no leader, or the file cannot be written. Older backups are then
 /// left untouched.
 pub async fn run(options: Options) -> anyhow::Result<()> {
+    if let (Some(file), None) = (&options.file, options.keep) {
+        check_file_name(file)?;
+    }
     // With `--keep`, do not create a key. Nobody reads the output of a nightly backup, so the new key would
     // go unseen and the backups would be useless.
     let create = options.keep.is_none();
@@ -191,8 +194,9 @@ mod tests {
 
     #[test]
     fn a_bare_word_is_no_destination() {
-        assert!(parse_destination("ls").is_err());
-        assert!(parse_destination("./ls").is_ok() && parse_destination("swarm.backup").is_ok());
+        let check = |name| check_file_name(Path::new(name));
+        assert!(check("ls").is_err());
+        assert!(check("./ls").is_ok() && check("swarm.backup").is_ok());
     }
 
     #[test]
