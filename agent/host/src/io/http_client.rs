@@ -1,11 +1,12 @@
 //! Sends HTTP requests to servers outside the swarm, such as Let's Encrypt. Chooses the trusted root
 //! certificates, sets the timeout, and reads `Retry-After`.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response};
+use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response, Url};
 use rustls::crypto::ring::default_provider;
 
 use crate::error_format::chain;
@@ -36,22 +37,35 @@ fn causes(error: &reqwest::Error) -> String {
     chain(std::error::Error::source(error).unwrap_or(error))
 }
 
-/// Prepares a client that follows no redirects, and uses the proxies in `HTTPS_PROXY` and `HTTP_PROXY`.
+/// Prepares a client for the server at `url`. The client follows no redirects. It uses the proxies in
+/// `HTTPS_PROXY` and `HTTP_PROXY`, unless the server is on this host's loopback interface.
 /// `roots` is in PEM, and replaces the host's root certificates.
 ///
 /// # Errors
 /// Fails if `roots` has no valid certificate.
-pub fn client(roots: Option<&[u8]>) -> Result<ClientBuilder, HttpError> {
+pub fn client(url: &str, roots: Option<&[u8]>) -> Result<ClientBuilder, HttpError> {
     // reqwest panics without a default provider. This call fails only if one is installed already.
     default_provider().install_default().ok();
     let builder = Client::builder()
         .user_agent(USER_AGENT_VALUE)
         .redirect(Policy::none());
+    let builder = if is_loopback(url) {
+        builder.no_proxy()
+    } else {
+        builder
+    };
     match roots.map(Certificate::from_pem_bundle).transpose()? {
         None => Ok(builder),
         Some(roots) if roots.is_empty() => Err(HttpError::NoRoots),
         Some(roots) => Ok(builder.tls_certs_only(roots)),
     }
+}
+
+fn is_loopback(url: &str) -> bool {
+    let url = Url::parse(url).ok();
+    let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
 /// Sends a request, and waits at most `timeout` for the head of the response.
@@ -95,13 +109,30 @@ mod tests {
     }
 
     #[test]
+    fn only_loopback_servers_bypass_the_proxy() {
+        for url in [
+            "http://localhost:9000",
+            "http://127.0.0.2/hook",
+            "https://[::1]:8443",
+        ] {
+            assert!(is_loopback(url), "{url}");
+        }
+        for url in ["http://localhost.example.com", "http://192.0.2.1", "no URL"] {
+            assert!(!is_loopback(url), "{url}");
+        }
+    }
+
+    #[test]
     fn a_server_needs_a_root() {
-        assert!(matches!(client(Some(b"no PEM")), Err(HttpError::NoRoots)));
+        assert!(matches!(
+            client("https://a.test", Some(b"no PEM")),
+            Err(HttpError::NoRoots)
+        ));
     }
 
     #[tokio::test]
     async fn an_error_names_the_cause_but_not_the_url() {
-        let client = client(None).unwrap().no_proxy().build().unwrap();
+        let client = client("http://localhost", None).unwrap().build().unwrap();
         let request = client.get(format!("http://{}/secret", skep_sim::free_address()));
         let error = chain(&send(request, Duration::from_secs(30)).await.unwrap_err());
         assert!(error.ends_with("connection refused"), "{error}");

@@ -43,7 +43,9 @@ fn with_colon(text: &str) -> String {
 /// The server is unreachable, or its response is not a success.
 pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookResponse, PostError> {
     // A new client each time: months may pass between two alerts.
-    let client = http_client::client(None)?.build().map_err(HttpError::from)?;
+    let client = http_client::client(&webhook.url, None)?
+        .build()
+        .map_err(HttpError::from)?;
     let mut request = client.post(&webhook.url).header(CONTENT_TYPE, "application/json");
     if let Some(token) = &webhook.token {
         request = request.bearer_auth(token);

@@ -129,7 +129,7 @@ impl S3 {
             .and_then(|url| Bucket::new(url, UrlStyle::Path, name, config.region.clone()).ok())
             .ok_or("the endpoint must look like https://HOST or https://HOST:PORT")?;
         let roots = Some(config.roots.as_bytes()).filter(|roots| !roots.is_empty());
-        let client = http_client::client(roots).and_then(|builder| Ok(builder.build()?));
+        let client = http_client::client(&config.endpoint, roots).and_then(|builder| Ok(builder.build()?));
         Ok(S3 {
             config: config.clone(),
             bucket,

@@ -90,7 +90,7 @@ impl Acme {
     /// # Errors
     /// If the server cannot be reached, or refuses.
     pub async fn register(server: &Server, clock: Clock) -> Result<(Acme, String), AcmeError> {
-        let http = Http::new(server.roots.as_deref(), clock)?;
+        let http = Http::new(&server.url, server.roots.as_deref(), clock)?;
         let contact = format!("mailto:{}", server.email);
         let contact = [contact.as_str()];
         let account = NewAccount {
@@ -109,7 +109,7 @@ impl Acme {
     /// # Errors
     /// If the server cannot be reached, or the stored credentials are corrupt.
     pub async fn open(server: &Server, stored: &[u8], clock: Clock) -> Result<Acme, AcmeError> {
-        let http = Http::new(server.roots.as_deref(), clock)?;
+        let http = Http::new(&server.url, server.roots.as_deref(), clock)?;
         let credentials: AccountCredentials = serde_json::from_slice(stored).map_err(AcmeError::Account)?;
         let builder = Account::builder_with_http(Box::new(http.clone()));
         let account = builder.from_credentials(credentials).await;

@@ -34,9 +34,9 @@ impl Http {
     ///
     /// # Errors
     /// There are no root certificates to verify a server with.
-    pub fn new(roots: Option<&[u8]>, clock: Clock) -> Result<Http, HttpError> {
+    pub fn new(url: &str, roots: Option<&[u8]>, clock: Clock) -> Result<Http, HttpError> {
         Ok(Http {
-            client: http_client::client(roots)?.https_only(true).build()?,
+            client: http_client::client(url, roots)?.https_only(true).build()?,
             clock,
             retry_at: Arc::default(),
         })

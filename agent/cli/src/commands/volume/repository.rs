@@ -159,6 +159,11 @@ fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<Reposit
         Ok(value)
     };
     let region = options.region.clone();
+    // A session token belongs to the key in the environment, not to a key that the user types.
+    let is_key_from_env = !options.instance_role && std::env::var_os("AWS_ACCESS_KEY_ID").is_some();
+    let session_token = std::env::var("AWS_SESSION_TOKEN")
+        .ok()
+        .filter(|_| is_key_from_env);
     let amazon = || format!("https://s3.{region}.amazonaws.com");
     Ok(RepositoryConfig {
         location,
@@ -168,7 +173,7 @@ fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<Reposit
             .map_or_else(amazon, |url| url.trim_end_matches('/').to_string()),
         key_id: secret("AWS_ACCESS_KEY_ID", "id of the S3 key")?,
         secret_key: secret("AWS_SECRET_ACCESS_KEY", "secret of the S3 key")?,
-        session_token: std::env::var("AWS_SESSION_TOKEN").unwrap_or_default(),
+        session_token: session_token.unwrap_or_default(),
         roots: options
             .ca_file
             .as_deref()

@@ -71,7 +71,7 @@ impl Provider {
 /// Queries the instance metadata service (IMDSv2). Bypasses any proxy, which would return the role of its own
 /// instance.
 async fn fetch_role_key(endpoint: &str) -> Result<String, HttpError> {
-    let client = http_client::client(None)?
+    let client = http_client::client(endpoint, None)?
         .no_proxy()
         .timeout(METADATA_TIMEOUT)
         .build()?;
