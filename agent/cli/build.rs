@@ -62,13 +62,13 @@ fn crates(package_args: &[&str]) -> Result<BTreeSet<String>> {
         "--edges",
         "normal,no-proc-macro",
     ]);
-    // Cargo cannot query the compiler through Clippy's wrapper.
+    // Cargo cannot query the compiler through Clippy's compiler wrapper.
     cargo
         .args(["--format", "{p} {l}"])
         .args(package_args)
         .env_remove("RUSTC_WORKSPACE_WRAPPER");
     let tree = run(&mut cargo)?;
-    // Workspace crates have their path after the version.
+    // Skip the workspace's own crates, whose lines have a path after the version.
     let others = tree.lines().filter(|line| !line.contains(" (/"));
     let parse_line = |line: &str| {
         let mut fields = line.trim_end_matches(" (*)").splitn(3, ' ');

@@ -21,7 +21,8 @@ impl Backoff {
         }
     }
 
-    /// The next delay. Half of it is fixed, and half is jitter. `random` must be a fresh random number.
+    /// Returns the next delay. Half of it is fixed, and half is jitter. `random` must be a fresh random
+    /// number.
     pub fn next(&mut self, random: u32) -> Duration {
         let full = self.base.saturating_mul(1 << self.failures.min(16)).min(self.cap);
         self.failures = self.failures.saturating_add(1);

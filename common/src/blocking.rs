@@ -10,8 +10,8 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
-/// Runs `work` on this thread, after the runtime has moved its other tasks away. The caller cannot be
-/// cancelled meanwhile, so the work never outlives a lock that the caller holds.
+/// Runs blocking `work` on this thread. The runtime first moves its other tasks to another thread. The caller
+/// cannot be cancelled meanwhile, so the work never outlives a lock that the caller holds.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),

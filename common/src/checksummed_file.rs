@@ -41,7 +41,7 @@ pub fn read(path: &Path) -> Content {
 }
 
 /// Replaces a file. With `durable`, the new content is on the disk when this returns, and a power cut leaves
-/// the old or the new content. Without `durable`, a power cut may damage the file.
+/// either the old or the new content. Without `durable`, a power cut may damage the file.
 ///
 /// # Errors
 /// If the write fails, the old content stays.

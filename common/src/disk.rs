@@ -19,8 +19,8 @@ pub trait Disk: Send + Sync {
     fn size(&self, path: &Path) -> io::Result<u64>;
     /// Returns the paths of a directory's entries.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
-    /// Creates a file with mode 0600, and fails if the file exists. With `durable`, syncs the content but not
-    /// the name.
+    /// Creates a file with mode 0600, and fails if the file exists. With `durable`, syncs the file but not
+    /// its directory.
     fn create(&self, path: &Path, content: &[u8], durable: bool) -> io::Result<()>;
     /// Creates one directory with mode 0700.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
@@ -32,7 +32,7 @@ pub trait Disk: Send + Sync {
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 }
 
-/// Returns the simulated disk that holds a path, or `None` for a path of the real file system.
+/// A function that returns the simulated disk for a path, or `None` if the path is on the real file system.
 pub type DiskLookup = fn(&Path) -> Option<Arc<dyn Disk>>;
 
 static SIMULATED: OnceLock<DiskLookup> = OnceLock::new();

@@ -28,7 +28,8 @@ pub fn chain_without(
     text
 }
 
-/// Writes system errors in Docker's wording, because scripts search for it: `address already in use`.
+/// Returns the error's message. System errors get Docker's wording, such as `address already in use`, because
+/// scripts search for it.
 fn message(error: &(dyn Error + 'static)) -> String {
     let text = error.to_string();
     let code = error

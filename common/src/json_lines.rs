@@ -27,12 +27,12 @@ pub struct Reader<R> {
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
-    /// Accepts lines of any length, so the peer must be trusted.
+    /// Creates a reader that accepts lines of any length. Use it only with a trusted peer.
     pub fn new(reader: R) -> Self {
         Self::with_max_len(reader, usize::MAX)
     }
 
-    /// Refuses lines of more than `max_len` bytes, including the newline.
+    /// Creates a reader that refuses lines of more than `max_len` bytes, including the newline.
     pub fn with_max_len(reader: R, max_len: usize) -> Self {
         Self {
             reader: BufReader::new(reader),

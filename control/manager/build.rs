@@ -45,8 +45,9 @@ fn main() -> Result<()> {
     )?)
 }
 
-/// prost derives `Copy`, `Eq` and `Hash` for a message if the descriptors of its fields allow that. The Rust
-/// types behind the empty placeholders do not, so each placeholder gets a field that rules these traits out.
+/// Stops prost from deriving `Copy`, `Eq` and `Hash` for messages that contain a placeholder. A placeholder
+/// is an empty protobuf message that stands for a hand-written Rust type, which lacks these traits. prost
+/// decides by the field descriptors, so each placeholder gets a dummy field that rules the traits out.
 fn make_placeholders_opaque(files: &mut FileDescriptorSet) {
     let placeholders = files
         .file

@@ -44,8 +44,8 @@ pub async fn respond(
     bytes: &[u8],
     transport: Transport,
 ) -> Option<Vec<u8>> {
-    // Pass only valid queries to the catalog. Otherwise the catalog would respond to responses, and log a
-    // warning for each unsupported request.
+    // Pass only valid queries to the catalog. Otherwise the catalog would reply to messages that are
+    // themselves responses, and log a warning for each unsupported request.
     let checked = match message::parse_query(bytes, transport, false) {
         Ok(checked) => checked,
         Err(response) => return response,
@@ -69,8 +69,8 @@ pub async fn respond(
     Some(response.unwrap_or_else(|| checked.empty_reply(ResponseCode::ServFail)))
 }
 
-/// Whether the question uses name compression. Such a name points into the header. Hickory would copy that
-/// pointer into the response, whose header differs.
+/// Whether the question uses name compression. A compressed name in the question can only point into the
+/// header. Hickory would copy that pointer into the response, whose header differs.
 fn has_compressed_question(request: &Request) -> bool {
     let mut queries = request.queries.queries().iter();
     !queries.all(|query| {

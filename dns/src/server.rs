@@ -98,7 +98,7 @@ impl Server {
     }
 }
 
-/// Serves more sockets with the table, the cache and the limits of a [`Server`].
+/// A handle for serving additional sockets with the table, the cache and the limits of a running [`Server`].
 #[derive(Clone, Debug)]
 pub struct Handle {
     service: Arc<Service>,
@@ -170,7 +170,7 @@ fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
-    // Sets SO_REUSEADDR on Unix, so connections left in TIME_WAIT do not hold up a restart.
+    // `bind` sets SO_REUSEADDR on Unix, so connections left in TIME_WAIT do not hold up a restart.
     let listener = std::net::TcpListener::bind(address)?;
     listener.set_nonblocking(true)?;
     TcpListener::from_std(listener)

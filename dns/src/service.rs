@@ -22,7 +22,8 @@ use crate::table::{ContainerResolver, Table};
 pub enum Origin {
     /// The client is the source address of each query.
     Source,
-    /// The listener is inside one container, which has this address in the table.
+    /// The listener is inside one container, so all queries come from that container. The channel has the
+    /// container's key in the table.
     Container(watch::Receiver<IpAddr>),
 }
 
@@ -58,7 +59,7 @@ pub enum Resolution {
 pub struct PendingQuery {
     request: Request,
     upstream: Arc<Upstream>,
-    /// The client's own DNS server, if it has one.
+    /// The name server to query from inside the client's container, if the client has one.
     resolver: Option<ContainerResolver>,
     counts: Arc<Counts>,
     slot: FairPermit,
@@ -79,8 +80,8 @@ impl Service {
         self.table.borrow().clone()
     }
 
-    /// Answers a query at once if possible. A query that must be forwarded but gets no slot is answered with
-    /// SERVFAIL. The client's resolver then retries, so no queue builds up here.
+    /// Answers a query at once if possible. If the query must be forwarded but too many are pending, it is
+    /// answered with SERVFAIL. The client's resolver then retries, so no queue builds up here.
     pub fn begin(&self, client: IpAddr, bytes: &[u8], transport: Transport) -> Resolution {
         let table = self.table();
         let seed = self.shuffle_seed.fetch_add(1, Ordering::Relaxed);

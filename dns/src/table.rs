@@ -17,14 +17,15 @@ pub struct Table {
     pub networks: BTreeMap<String, Zone>,
 }
 
-/// A local endpoint that sends queries.
+/// A container on this node that sends queries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
     /// The ids of the client's networks, in search order.
     pub networks: Vec<String>,
     /// Whether the client has only internal networks. Its queries then never leave the node (CVE-2024-29018).
     pub internal_only: bool,
-    /// The client's own DNS server. It replaces the node's upstreams for names that are not in the table.
+    /// The name server that is queried from inside the client's container. It replaces the node's upstreams
+    /// for names that are not in the table.
     pub resolver: Option<ContainerResolver>,
     /// The id of the client's service; empty for a standalone container.
     pub service_id: String,
@@ -51,9 +52,9 @@ pub struct Zone {
     pub names: BTreeMap<String, Vec<IpAddr>>,
     /// Maps each address to its name, without the network suffix.
     pub reverse: BTreeMap<IpAddr, String>,
-    /// The addresses of starting tasks, which may not listen yet, for the names in `names`. Tasks of the same
-    /// service always get these addresses, to find their peers. Other clients get them only if the name has
-    /// no other address, so that a rolling update loses no request.
+    /// The addresses of tasks that are still starting and may not listen yet, by the names in `names`. Tasks
+    /// of the same service always get these addresses, to find their peers. Other clients get them only if
+    /// the name has no other address, so that a rolling update loses no request.
     pub starting: BTreeMap<String, Vec<StartingTask>>,
 }
 

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 /// The host name of the name servers, relative to each zone.
 pub const SERVER: &str = "skep-dns";
 
-/// The zones by name: in lower case, without a dot at the end.
+/// The swarm's zones, by name. Names are in lower case and have no trailing dot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Zones(pub(crate) BTreeMap<String, Names>);
 

@@ -209,8 +209,9 @@ pub fn command() -> clap::Command {
 /// Parses the command line. Missing options come from the environment, the configuration file, or a default.
 ///
 /// # Errors
-/// The command is one of Docker's, or cannot use the selected host. Or the command is `agent` and the
-/// configuration file is invalid: all other commands then fall back to the defaults.
+/// Fails if the user typed a command of the docker CLI, or if the command cannot work on the selected host.
+/// `skep agent` also fails if the configuration file is invalid. All other commands ignore an invalid file,
+/// and use the defaults.
 pub fn parse() -> anyhow::Result<Cli> {
     let file = ConfigFile::read();
     let mut command = match &file {
@@ -258,8 +259,9 @@ fn is_hidden(command: &clap::Command, matches: &ArgMatches) -> bool {
     chosen.is_some_and(|(command, matches)| command.is_hide_set() || is_hidden(command, matches))
 }
 
-/// Selects the agent for all requests. Commands that work on this host's files or services refuse a remote
-/// one. The agent and the hidden commands are started by programs, and ignore Docker's contexts.
+/// Selects the agent that this process sends its requests to. Fails if that agent is remote, but the command
+/// works on this host's files or services. `skep agent` and the hidden commands ignore Docker's contexts,
+/// because programs start them, not users.
 fn select_host(cli: &Cli, is_hidden: bool) -> anyhow::Result<()> {
     if is_hidden || matches!(cli.command, Command::Agent(_)) {
         ensure!(

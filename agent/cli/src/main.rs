@@ -112,8 +112,8 @@ fn run(command: Command) -> anyhow::Result<()> {
     }
 }
 
-/// Call this before anything that could pick another provider: two TLS providers in one process cause a
-/// panic.
+/// Installs the process's TLS provider. Call this before anything that could pick another provider, because
+/// two providers in one process cause a panic.
 fn install_tls_provider() -> anyhow::Result<()> {
     let chosen = rustls::crypto::ring::default_provider().install_default();
     chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))

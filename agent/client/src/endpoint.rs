@@ -16,7 +16,8 @@ use crate::ssh::SshTarget;
 
 const DEFAULT_CONTEXT: &str = "default";
 
-/// Unset in Skep's own helper processes, which must not follow a user's Docker context.
+/// The `--host` and `--context` options that this process follows. Unset in Skep's own helper processes,
+/// which must not follow a user's Docker context.
 static SELECTED: OnceLock<HostOptions> = OnceLock::new();
 
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -133,7 +134,8 @@ fn context_host(dir: &Path, name: &str) -> anyhow::Result<Option<String>> {
     Ok(None)
 }
 
-/// As in Docker, a file that is missing, empty or another user's has no settings.
+/// Reads one of the docker CLI's JSON files. As in Docker, a file has no settings if it is missing, empty or
+/// belongs to another user.
 fn read_json(path: &Path) -> anyhow::Result<Value> {
     let absent = [
         ErrorKind::NotFound,

@@ -135,8 +135,8 @@ pub async fn follow(path: &str) -> anyhow::Result<Lines> {
     }
 }
 
-/// Upgrades a request to a raw connection into the swarm. Returns a description of the target, and the
-/// connection.
+/// Sends an HTTP upgrade request, which opens a raw connection to a task. Returns a description of the task,
+/// and the connection.
 pub async fn upgrade(path: &str) -> anyhow::Result<(String, TokioIo<Upgraded>)> {
     let endpoint = log_in().await?;
     let request = Request::get(path)
@@ -190,8 +190,8 @@ async fn exchange(
         .with_context(|| timeout_message(endpoint))?
 }
 
-/// Returns the selected endpoint. For SSH, first opens a connection unless one is idle. The login may wait for
-/// the user, so it must not count against the timeout of a request.
+/// Returns the selected endpoint. For SSH, first opens a connection unless one is idle. The login may wait
+/// for the user, so it must not count against the timeout of a request.
 async fn log_in() -> anyhow::Result<Endpoint> {
     let endpoint = Endpoint::current()?;
     if endpoint.is_remote() && IDLE.lock().await.is_none() {
@@ -258,8 +258,8 @@ struct ErrorResponse {
     message: String,
 }
 
-/// The agent's error message, without the gRPC prefix that Docker API scripts match on. `None` if the
-/// endpoint is unknown.
+/// Extracts the agent's error message from a response body. Strips the gRPC prefix, which is only there for
+/// scripts that use the Docker API. Returns `None` if the agent does not know the endpoint.
 fn error_message(body: &[u8]) -> Option<String> {
     let body: ErrorResponse = serde_json::from_slice(body).ok()?;
     let message = Some(body.message.as_str()).filter(|m| *m != "page not found")?;

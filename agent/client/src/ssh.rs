@@ -22,13 +22,14 @@ impl SshTarget {
         let uri: Uri = url.parse().context(USAGE)?;
         let authority = uri.authority().context(USAGE)?;
         let host = authority.host().trim_matches(['[', ']']);
-        // The remote shell interprets the socket's path.
+        // Allow only plain characters in the socket's path, because the remote shell interprets it.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
         ensure!(
             !host.is_empty() && uri.query().is_none() && uri.path().chars().all(is_plain),
             USAGE
         );
-        // The timeout is below that of a request, so that the user sees the message of `ssh`.
+        // The connect timeout is shorter than the request timeout, so that the user sees the error message of
+        // `ssh`.
         let mut arguments = vec!["-T", "-o", "ConnectTimeout=10"];
         let mut address = authority.as_str();
         if let Some((user, rest)) = address.rsplit_once('@') {

@@ -38,7 +38,7 @@ pub enum DashboardStatus {
     Failed(String),
 }
 
-/// Runs forever.
+/// Serves the dashboard whenever this node is a manager and the dashboard is on. Never returns.
 pub async fn run(
     mut manager: watch::Receiver<Option<Arc<Manager>>>,
     api: PathBuf,
@@ -151,8 +151,8 @@ pub async fn host_name(state: &ClusterState, now: i64) -> Option<String> {
     }
 }
 
-/// Creates a link to this node's dashboard. The first tuple has this node's address, and the host name from
-/// [`host_name`]. `time` is the link's lifetime, such as `8h`. `now` is in Unix seconds.
+/// Creates a link to this node's dashboard. `name` is the host name from [`host_name`]. `time` is the link's
+/// lifetime, such as `8h`. `now` is in Unix seconds.
 ///
 /// # Errors
 /// Fails if the dashboard is off, or if the requested link is not allowed.

@@ -30,7 +30,7 @@ mod tests;
 
 /// The max number of concurrent streams of an HTTP/2 connection.
 const MAX_STREAMS: u32 = 64;
-/// How long to wait for the headers of a request, and for the response to a ping.
+/// The timeout for reading a request's headers. It also applies to ping responses.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often an idle HTTP/2 client is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -69,7 +69,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Runs until it is dropped, which ends all connections.
+/// Serves the dashboard until this future is dropped, which ends all connections.
 ///
 /// # Errors
 /// Fails if the certificate cannot be used.

@@ -98,9 +98,9 @@ pub struct EngineInfo {
 pub struct ContainerEvent {
     pub container_id: String,
     pub action: String,
-    /// Empty if the container does not belong to a task.
+    /// The id of the container's task. Empty if the container does not belong to a task.
     pub task_id: String,
-    /// Set only for a `die` event.
+    /// The container's exit code. Set only for a `die` event.
     pub exit_code: Option<i64>,
 }
 
@@ -130,7 +130,7 @@ impl Engine {
         self.api_minor.load(Ordering::Relaxed)
     }
 
-    /// The host ids of a container's root, as of the last [`Engine::info`].
+    /// The host user and group that a container's root maps to, as of the last [`Engine::info`].
     pub fn remap(&self) -> UsernsRemap {
         *self.remap.borrow()
     }
@@ -215,9 +215,11 @@ impl Engine {
         })
     }
 
-    /// Makes the Engine discover the volume plugins that registered through a file. The Engine loads plugins
-    /// on first use, and listing volumes uses every plugin. The call also discovers network drivers,
-    /// including Skep's, so that a stale plugin file does not delay later list calls.
+    /// Makes the Engine discover the volume plugins that registered through a file. It lists volumes, because
+    /// that uses every plugin, and the Engine loads a plugin on first use.
+    ///
+    /// The Engine discovers network drivers at the same time, including Skep's. A stale plugin file then does
+    /// not delay later list calls.
     pub async fn discover_volume_drivers(&self) -> Result<(), EngineError> {
         let docker = self.client("find drivers of", "the Docker Engine")?;
         let none = HashMap::from([("name", vec!["no volume has this name"])]);
@@ -542,8 +544,8 @@ fn engine_error(operation: &'static str, object: &str, source: BollardError) -> 
 }
 
 /// Lists the plugins as `Type/Name` in Swarm's order (moby daemon/cluster/executor/container/executor.go
-/// `Describe`). Always adds the overlay driver, because the Engine lists it under Skep's name, and only once
-/// the driver has a network.
+/// `Describe`). Always adds the overlay driver. The Engine knows that driver only under Skep's name, and
+/// lists it only once it has a network.
 fn plugins(info: PluginsInfo) -> Vec<String> {
     let kinds = [
         ("Authorization", info.authorization),
@@ -561,7 +563,8 @@ fn plugins(info: PluginsInfo) -> Vec<String> {
     all.into_iter().collect()
 }
 
-/// Returns `None` for a resource that is neither discrete nor named.
+/// Converts a generic resource that the Engine reports. Returns `None` if the resource is neither discrete
+/// nor named.
 fn generic_resource(reported: GenericResourcesInner) -> Option<GenericResource> {
     match (reported.discrete_resource_spec, reported.named_resource_spec) {
         (Some(discrete), _) => Some(GenericResource {

@@ -86,7 +86,8 @@ impl GatewayFiles {
     }
 }
 
-/// Compares inodes, or size and mtime if the binary is a copy.
+/// Whether the installed binary is the running one. Compares inodes, or size and mtime if the installed
+/// binary is a copy.
 fn is_same_binary(current_exe: &Path, installed: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
     let (Ok(current_exe), Ok(installed)) = (fs::metadata(current_exe), fs::metadata(installed)) else {

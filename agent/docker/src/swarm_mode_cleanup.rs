@@ -51,8 +51,9 @@ fn remove_overlays() -> anyhow::Result<Vec<String>> {
     Ok(removed)
 }
 
-/// An overlay's namespace is named by a counter, a dash and the start of the network's id (moby
-/// daemon/libnetwork/drivers/overlay/ov_network.go). The names of containers' namespaces have no dash.
+/// Whether `name` is the network namespace of a Swarm overlay. Such a name consists of a counter, a dash and
+/// the start of the network's id (moby daemon/libnetwork/drivers/overlay/ov_network.go). The names of
+/// containers' namespaces have no dash.
 fn is_overlay(name: &str) -> bool {
     name.split_once('-')
         .is_some_and(|(counter, _)| counter.parse::<u32>().is_ok())

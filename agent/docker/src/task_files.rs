@@ -18,7 +18,8 @@ use crate::core::userns_remap::UsernsRemap;
 /// A file's path on the host, and its path in the container.
 pub type FileMount = (PathBuf, String);
 
-/// The roots of task files on disk and in memory. Each task has a directory in both, named by its id.
+/// The two root directories for task files: one on disk and one in memory. Each task has a subdirectory in
+/// both, named by its id.
 #[derive(Clone, Debug)]
 pub struct TaskFiles {
     disk: PathBuf,
@@ -100,9 +101,9 @@ impl TaskFiles {
     }
 }
 
-/// Mounts a tmpfs that only root can enter; containers see single files. Uses `noswap` where available (Linux
-/// 6.4 and later), so that secrets never reach a disk. Does not use `noexec`, because configs are used for
-/// scripts.
+/// Mounts a tmpfs that only root can enter. Containers mount individual files from it. Uses `noswap` where
+/// available (Linux 6.4 and later), so that secrets never reach a disk. Does not use `noexec`, because
+/// configs are used for scripts.
 fn mount_tmpfs(directory: &Path) -> std::io::Result<()> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
     let with = |options: &str| mount(Some("tmpfs"), directory, Some("tmpfs"), flags, Some(options));

@@ -31,7 +31,7 @@ pub struct ConfigFile {
 struct Entry {
     key: String,
     value: String,
-    /// File and line.
+    /// The file and line on which the setting appears.
     location: String,
 }
 

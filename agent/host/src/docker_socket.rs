@@ -32,8 +32,8 @@ pub fn engine_socket(configured: Option<&Path>) -> PathBuf {
     }
 }
 
-/// Returns the sockets for containers that mount Docker's socket. Prefers the relay's socket over the
-/// agent's, because only the relay's survives agent restarts.
+/// Returns the socket paths for containers that mount Docker's socket. Prefers the socket of `skep relay`
+/// over the agent's, because only the relay's socket survives agent restarts.
 pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
     let skep = if engine == Path::new(ENGINE_SOCKET) {
         Path::new(DEFAULT_SOCKET)

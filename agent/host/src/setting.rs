@@ -23,7 +23,7 @@ pub struct Setting {
 #[serde(rename_all = "lowercase")]
 pub enum Source {
     Default,
-    /// Path and line.
+    /// The path of the configuration file, and the line in it.
     File(String),
     /// The name of the environment variable.
     Environment(String),

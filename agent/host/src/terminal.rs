@@ -39,7 +39,7 @@ pub fn error(text: Arguments<'_>) {
     std::eprintln!("{}", sanitize(&text.to_string()));
 }
 
-/// Exits successfully if the reader has closed the pipe.
+/// Prints a line to standard output. Exits the process successfully if the reader has closed the pipe.
 fn print(text: &str) {
     match writeln!(stdout(), "{text}") {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),

@@ -65,7 +65,7 @@ pub async fn clear() -> anyhow::Result<()> {
     if send_request(None).await.is_err() {
         forwarder::remove(&state_dir()?).await?;
     }
-    // An agent that has started meanwhile may have read the table.
+    // Send the request again, because an agent that started meanwhile may have loaded the table.
     match send_request(None).await {
         Ok(reply) => reply.map(drop).map_err(|reason| anyhow!(reason)),
         Err(_) => Ok(()),

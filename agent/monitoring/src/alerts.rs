@@ -35,7 +35,8 @@ use crate::stats::disks;
 pub mod core;
 mod io;
 
-/// The poll interval is the alert delay divided by this, clamped to the limits below.
+/// The poll interval is the alert delay divided by this, within the limits below. The alert delay is how long
+/// an issue must last before an alert is sent.
 const POLL_INTERVAL_DIVISOR: u32 = 24;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,7 +54,7 @@ pub async fn run(host_context: HostContext, node_id: String, manager: watch::Rec
     .await;
 }
 
-/// Runs until the manager stops. While alerts are off, it only waits for them to be turned on.
+/// Sends alerts until the manager stops. While alerts are off, only waits for them to be turned on.
 async fn run_as_leader(host_context: &HostContext, node_id: &str, manager: Arc<Manager>) {
     let mut states = manager.state();
     loop {
@@ -86,7 +87,7 @@ struct Alerter<'a> {
     secret_id: String,
     tracker: AlertTracker,
     cache: health::Cache,
-    /// By node id.
+    /// The disk usage of each node, by node id.
     disks: BTreeMap<String, Disks>,
     disks_polled_at: Option<Instant>,
 }
@@ -178,7 +179,7 @@ async fn store_alert_state(
     tracker: &AlertTracker,
 ) -> Result<(), ControlError> {
     let mut spec = stored.secret.spec.clone();
-    // The secret's data is immutable, so it need not be written to the log again.
+    // Omit the secret's data. It is immutable, so it need not be written to the Raft log again.
     spec.data = Bytes::new();
     spec.labels
         .insert(SENT_LABEL.to_string(), json!(tracker).to_string());

@@ -1,4 +1,4 @@
-//! What monitoring reads from its node.
+//! The parts of the node that monitoring reads its data from.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub struct NodeContext {
     pub node_id: String,
     /// The node's routable address, without a port.
     pub address: String,
-    /// Empty if it equals `address`.
+    /// The node's address for container traffic. Empty if it equals `address`.
     pub data_path_address: String,
     pub identity: watch::Receiver<Identity>,
     pub manager: watch::Receiver<Option<Arc<Manager>>>,

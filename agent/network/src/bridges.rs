@@ -13,13 +13,14 @@ use tokio::time::{sleep, timeout};
 use crate::core::records::Bridges;
 use crate::{Driver, NetworkError};
 
-/// Docker creates a bridge before it lists the network. Without this delay, a new bridge would look foreign.
+/// How long to wait before classifying a new bridge. Docker creates a bridge before it lists the network, so
+/// the bridge would at first not seem to be Docker's.
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
-/// How often foreign bridges are classified again. Docker can adopt a foreign bridge without any change to
-/// the interfaces.
+/// How often the bridges that are not Docker's are checked again. Docker can adopt such a bridge without any
+/// change to the interfaces.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// `interfaces` has the names of all bridges of the host.
+/// Keeps track of which bridges belong to Docker. `interfaces` has the names of all bridges of the host.
 pub async fn run(engine: Engine, driver: Driver, mut interfaces: watch::Receiver<BTreeSet<String>>) {
     loop {
         let names = interfaces.borrow_and_update().clone();

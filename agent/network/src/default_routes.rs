@@ -16,8 +16,8 @@ type EndpointsReceiver = watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Waits for Docker to set up a new endpoint's routes, which happens after the driver's response. Ends if the
-/// endpoint leaves.
+/// Gives a new endpoint its IPv6 default route. First waits for Docker to set up the endpoint's routes, which
+/// it does only after the network driver has responded. Gives up if the endpoint is disconnected.
 pub async fn add(locals: EndpointsReceiver, endpoint_id: String) {
     let start = Instant::now();
     loop {

@@ -40,8 +40,8 @@ use crate::{DesiredNetworkState, default_routes, resolvers, tunnel};
 /// after the driver.
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An exited container loses its namespace within this time. If the namespace lasts longer, the container is
-/// still running.
+/// The longest time that a container's network namespace outlives the container. If the namespace still
+/// exists after this time, the container is still running.
 const NAMESPACE_TEARDOWN_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
@@ -107,8 +107,9 @@ struct State {
     records: DriverRecords,
     file: RecordsFile,
     ports: HostPorts,
-    /// The last ports of each container, by sandbox key. Docker moves the ports to another endpoint when the
-    /// default route changes.
+    /// The host ports that each container last published, by the path of its network namespace (Docker's
+    /// sandbox key). They are remembered because Docker moves the ports to another endpoint when the
+    /// container's default route changes.
     previous_ports: BTreeMap<String, Vec<PortRecord>>,
 }
 
@@ -139,7 +140,7 @@ impl Driver {
         let mut file = RecordsFile::open(state_dir, run_dir)?;
         let mut records = file.load();
         for endpoint in records.endpoints.values_mut() {
-            // Discards a Join that an earlier process did not finish.
+            // Discards a `Join` call from Docker that an earlier agent process did not finish.
             if endpoint
                 .joined
                 .as_ref()
@@ -188,8 +189,8 @@ impl Driver {
         self.shared.local_networks.subscribe()
     }
 
-    /// Reserves the recorded ports that are not reserved yet. Returns a message for each port that another
-    /// process has bound.
+    /// Binds the host ports in the driver's records that are not bound yet. Returns a message for each port
+    /// that another process has bound.
     pub async fn restore_ports(&self, snapshot: &Snapshot) -> Vec<String> {
         let state = &mut *self.shared.state.lock().await;
         state.ports.restore(&state.records.endpoints, snapshot)
@@ -199,8 +200,8 @@ impl Driver {
         publish(&self.shared.aliases, aliases);
     }
 
-    /// Returns the overlay address of the container that has the alias `client`. Any other address is
-    /// returned unchanged.
+    /// Translates a container's address on `docker_gwbridge` (its *alias*) to its overlay address. Any other
+    /// address is returned unchanged.
     pub fn resolve_alias(&self, client: IpAddr) -> IpAddr {
         let aliases = self.shared.aliases.borrow();
         let found = aliases.iter().find(|(_, alias)| **alias == client);

@@ -17,8 +17,8 @@ pub struct EgressIpv6 {
 }
 
 impl EgressIpv6 {
-    /// Turns on forwarding and adds missing routes. Changes nothing on a host without such containers.
-    /// Changes of neighbours and sysctls cause no event, so only a `full` check repairs them.
+    /// Turns on IPv6 forwarding and adds missing routes. Does nothing if no container needs IPv6 access to
+    /// the outside. With `full`, also repairs neighbour entries and sysctls, whose changes cause no event.
     pub async fn sync(
         &mut self,
         links: &Links,

@@ -7,9 +7,9 @@
 //! That reconciler is a separate task, and reads the active nodes from a watch channel. In clouds,
 //! [`io::provider`] also moves the address through the provider's API.
 //!
-//! - [`core`]: pure functions: which interface an address belongs on, ARP packets and their schedule, ended
-//!   tasks;
-//! - [`io`]: raw sockets, rtnetlink, the hook, the sink of the probes.
+//! - [`core`]: pure functions that choose an address's interface, build and schedule ARP packets, and list
+//!   ended tasks;
+//! - [`io`]: raw sockets, rtnetlink, the cloud provider's hook, and the reaction to probe results.
 
 pub mod core;
 pub mod io;

@@ -1,5 +1,6 @@
-//! Announces this node's displaced flows to other nodes, and removes expired flow routes. See
-//! `ebpf/programs/src/mesh.rs` for how packets use the routes.
+//! Announces this node's *displaced* flows to other nodes, and removes expired flow routes. A flow is
+//! displaced if the load balancer would no longer choose its task, usually after scaling. Nodes that receive
+//! an announcement store a route to the flow. See `ebpf/programs/src/mesh.rs` for how packets use the routes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,15 +14,16 @@ use tokio::time::{Instant, sleep};
 
 use crate::core::problems::Problem;
 
-/// The minimum pause between two rounds, because task lists change in bursts.
+/// The minimum pause between two rounds of announcements, because the tasks of services change in bursts.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
-/// The pause is at least this many times as long as the round, because a round reads all flows.
+/// The pause after a round of announcements is at least this multiple of the round's duration, because a
+/// round reads all flows.
 const PAUSE_FACTOR: u32 = 4;
-/// A round that follows a change is repeated after this time. The receivers may have applied the change later
-/// than this node.
+/// The delay after which a round of announcements is repeated, if a change triggered it. Other nodes may have
+/// applied the change later than this node.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
 
-/// Runs forever. Each update of `routes` triggers a round. `problem` is set while rounds fail.
+/// Runs a round of announcements after each update of `routes`, forever. `problem` is set while rounds fail.
 pub async fn maintain(
     routes: watch::Receiver<Arc<FlowRoutes>>,
     problem: watch::Sender<Option<Problem>>,

@@ -24,14 +24,15 @@ use crate::io::sandbox;
 
 /// How often listening sockets are checked. A server may open its ports long after its container has started.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Socket tables can be large, so a check is followed by a pause of this many times its duration.
+/// The pause after a check is this multiple of the check's duration, because socket tables can be large.
 const PAUSE_FACTOR: u32 = 20;
 
-/// The namespace and the target ports of one local task of each service, by the service's name.
+/// One local task of each service, by the service's name. Each value has the task's network namespace and
+/// target ports.
 type SampleTasks = BTreeMap<String, (PathBuf, BTreeSet<Port>)>;
 
 pub struct IngressIpv6 {
-    /// Whether an endpoint has its derived address, by interface index. `None` means that the state is
+    /// Whether each endpoint has its IPv6 address on the ingress network, by interface index. `None` means
     /// unknown.
     configured: BTreeMap<u32, Option<bool>>,
     samples: watch::Sender<SampleTasks>,

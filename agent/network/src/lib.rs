@@ -159,8 +159,8 @@ impl Network {
         self.probe.alive.clone()
     }
 
-    /// Whether all other nodes are dead or silent. Silence is checked, too, because an isolated node never
-    /// marks others as dead.
+    /// Whether this node reaches no other node: each is either marked as dead or does not respond to probes.
+    /// Checking the marks is not enough, because an isolated node never marks others as dead.
     pub fn is_isolated(&self) -> bool {
         let (alive, faults) = (
             self.probe.alive.borrow().clone(),
@@ -170,7 +170,7 @@ impl Network {
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
-    /// Returns the unexpected source addresses of probes: those that differ from the sender's known address.
+    /// Returns the source addresses of received probes that differ from their sender's known address.
     pub fn unexpected_sources(&self) -> Vec<IpAddr> {
         let faults = self.probe.path_faults.borrow();
         faults.values().filter_map(|fault| fault.source).collect()

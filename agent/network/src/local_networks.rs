@@ -35,8 +35,9 @@ impl Network {
             return Ok(engine_id);
         }
         let engine_id = self.find_or_create_local_network(network).await?;
-        // The local network is created first, so that Docker does not choose its subnet for the bridge.
-        // Containers can run without the bridge, and the network reconciler reports that it is missing.
+        // `docker_gwbridge` is created after the local network, so that Docker does not give the bridge that
+        // network's subnet. A failure is only logged: containers can run without the bridge, and the network
+        // reconciler reports that it is missing.
         if !network.internal
             && let Err(error) = self.ensure_gwbridge().await
         {

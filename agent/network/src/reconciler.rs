@@ -62,8 +62,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum delay between an interface change and the next update. Such changes come in bursts, mostly
 /// from Skep itself.
 const LINK_DEBOUNCE: Duration = Duration::from_millis(100);
-/// After an interface change, the delay is this many times the duration of the last update, because an update
-/// is slow on a node with hundreds of containers.
+/// After an interface change, the next update waits this multiple of the last update's duration. An update is
+/// slow on a node with hundreds of containers.
 const LINK_DEBOUNCE_FACTOR: u32 = 10;
 
 #[derive(Debug)]
@@ -104,7 +104,7 @@ pub struct Sinks {
     pub dns: watch::Sender<Arc<skep_dns::Table>>,
     /// The gateway's input; `None` if no gateway task runs on this node.
     pub gateway: watch::Sender<Option<Arc<skep_gateway::feed::Feed>>>,
-    /// The node's own name servers.
+    /// The host's upstream name servers.
     pub name_servers: watch::Sender<Vec<SocketAddr>>,
     pub probe_input: watch::Sender<Arc<ProbeSpec>>,
     pub local_ingress: watch::Sender<Arc<LocalIngress>>,
@@ -158,7 +158,8 @@ pub struct NetworkReconciler {
     pub flows: Arc<FlowTables>,
     /// The warning that the flow table is nearly full.
     pub flow_pressure: watch::Sender<Option<Problem>>,
-    /// Each notification on this channel makes the node announce its displaced flows.
+    /// Triggers `flow_routes.rs`, which tells other nodes about open flows whose task the load balancer would
+    /// no longer choose.
     pub routes: watch::Sender<Arc<FlowRoutes>>,
     pub routes_problem: watch::Sender<Option<Problem>>,
     /// The nodes' liveness at the last update.
@@ -173,7 +174,7 @@ pub struct NetworkReconciler {
     pub resolvers: Resolvers,
     /// The script of the nftables table that is currently installed; empty if the table's state is unknown.
     pub firewall: String,
-    /// An error if the last update found no interface with the data path address.
+    /// The state of the underlay: an error if the last update found no interface with the data path address.
     pub underlay: Result<(), NetworkError>,
     /// Whether the network has been updated successfully at least once.
     pub has_synced: bool,
@@ -382,7 +383,8 @@ impl NetworkReconciler {
             Err(error) => problems.push(error.to_string()),
         }
         let report = block_in_place(|| self.datapath.sync(&built.tables))?;
-        // Flows that avoided a node are displaced when that node returns.
+        // When a dead node returns, the load balancer chooses its tasks again. Flows that went to other tasks
+        // meanwhile must then be announced.
         let liveness_changed = std::mem::replace(&mut self.alive, alive.clone()) != alive;
         self.routes
             .send_if_modified(|_| report.rows_changed || liveness_changed);
@@ -578,8 +580,8 @@ impl NetworkReconciler {
         }
     }
 
-    /// Gives the local endpoints their aliases on `docker_gwbridge`, and routes the aliases to the data
-    /// plane.
+    /// Gives each local endpoint an address on `docker_gwbridge` (its *alias*), and routes these addresses to
+    /// the data plane.
     async fn sync_gwbridge(
         &mut self,
         bridges: &Bridges,

@@ -18,8 +18,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::core::records::ConnectedEndpoint;
 use crate::io::sandbox::{self, SandboxError};
 
-/// Older Engines create a container's namespace only after their network drivers have responded. The
-/// container's process starts tens of milliseconds later, so the namespace is polled often at first.
+/// How often a new container's network namespace is polled at first. Older Engines create the namespace only
+/// after their network drivers have responded, and start the container's process tens of milliseconds later.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ struct Shared {
 
 struct Resolver {
     client: watch::Sender<IpAddr>,
-    /// The task owns the sockets, which keep the container's namespace alive.
+    /// The async task that serves DNS. It owns the sockets, which keep the container's namespace alive.
     _task: AbortOnDropHandle<()>,
 }
 
@@ -78,7 +78,8 @@ impl Resolvers {
         let mut desired: BTreeMap<u32, &ConnectedEndpoint> = BTreeMap::new();
         for local in locals.values() {
             let chosen = desired.entry(local.container).or_insert(local);
-            // While a container leaves a network, the table may already lack its address there.
+            // Prefer an address that the DNS table knows. While a container leaves a network, its address on
+            // that network may already be gone from the table.
             if !table.clients.contains_key(&chosen.address.into()) {
                 *chosen = local;
             }

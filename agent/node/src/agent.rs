@@ -38,7 +38,8 @@ use crate::daemon::{Daemon, resume, watch_address};
 use crate::socket_relay::relay_socket;
 use crate::state::AgentContext;
 
-/// How long `systemctl restart skep` waits for the node's network while Docker runs.
+/// How long the agent waits for the node's network before it reports readiness to systemd. It waits only if
+/// Docker is already running, as during `systemctl restart skep`.
 const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long shutdown waits for other nodes to take over this node's floating IPs. They normally need less
 /// time. If no node takes over, the leases expire.
@@ -49,7 +50,7 @@ const ENGINE_RETRY_DELAY: Duration = Duration::from_secs(5);
 const SWARM_MODE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long open API connections get to finish at shutdown.
 const API_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Max reverse tunnel connections from managers that the API server has not accepted yet.
+/// Max number of reverse tunnel connections from managers that can wait for the API server to accept them.
 const REVERSE_TUNNEL_BACKLOG: usize = 16;
 
 /// Runs until SIGTERM or SIGINT. Containers and packet forwarding keep running afterwards.
@@ -163,7 +164,7 @@ fn report_migration_only_status(problem: Option<&str>) {
 /// would start an Engine that somebody has stopped on purpose.
 async fn wait_for_swarm_mode_exit(data_root: &Path) {
     let state = data_root.join("swarm/docker-state.json");
-    // An Engine that is still joining has no such file yet.
+    // An Engine that is still joining a swarm has not written this file yet, so wait a while.
     if !state.exists() {
         tokio::time::sleep(ENGINE_RETRY_DELAY).await;
     }
@@ -184,7 +185,8 @@ fn reexec() -> anyhow::Error {
 async fn run_daemon(daemon: Arc<Daemon>) -> anyhow::Result<()> {
     resume(&daemon).await;
     tokio::spawn(watch_address(daemon.clone()));
-    // If Docker has not started yet, it is waiting for READY and needs only the driver's socket.
+    // Wait for the network only if Docker is running. Otherwise Docker is waiting for this agent's READY, and
+    // needs only the network driver's socket.
     if is_docker_running().await {
         daemon.wait_until_applied(NETWORK_READY_TIMEOUT).await;
     }
@@ -214,7 +216,7 @@ async fn is_docker_running() -> bool {
     }
 }
 
-/// Resolves only if the task fails.
+/// Waits for the async task to fail, and returns its error. Never returns if the task succeeds.
 async fn wait_for_failure(work: tokio::task::JoinHandle<anyhow::Result<()>>) -> anyhow::Error {
     match work.await {
         Ok(Ok(())) => std::future::pending().await,
@@ -261,8 +263,8 @@ fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Resolves only if the Engine is in Swarm mode, and returns its data root. The agent must report readiness
-/// without waiting for this, because systemd starts the Engine after the agent.
+/// Returns the Engine's data root if the Engine is in Swarm mode, and never returns otherwise. The agent must
+/// report readiness without waiting for this, because systemd starts the Engine after the agent.
 async fn detect_swarm_mode(socket: &Path) -> PathBuf {
     let engine = Engine::new(socket.to_path_buf());
     loop {

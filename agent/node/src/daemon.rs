@@ -44,8 +44,8 @@ pub use uninstall::{save_for_purge, uninstall};
 /// return.
 const FIRST_ASSIGNMENTS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long after the agent's start requests wait for this node's manager. Later requests fail at once, with
-/// the reason.
+/// How long requests wait for this node's manager to start, counted from the agent's start. After this time,
+/// requests fail at once, with the reason.
 const MANAGER_START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// This node's membership state.
@@ -73,7 +73,7 @@ pub struct Daemon {
     started_at: Instant,
 }
 
-/// Held during init, join, leave and resume, so that they run one at a time.
+/// The lock on the membership. Init, join, leave and resume hold it, so that they run one at a time.
 type MemberGuard = OwnedMutexGuard<Option<Member>>;
 
 impl Daemon {

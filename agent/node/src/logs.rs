@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Max number of logs that are streamed concurrently.
 const MAX_LOG_STREAMS: usize = 256;
-/// How long a new log stream waits for a permit before its reader gets an error. Logs that are being followed
-/// keep their permits.
+/// How long a new log stream waits for one of the [`MAX_LOG_STREAMS`] permits before its reader gets an
+/// error. A stream that follows a log (`--follow`) keeps its permit.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of chunks buffered for a slow reader. A full buffer applies backpressure to the Engine.
 const CHUNK_BUFFER_SIZE: usize = 4;

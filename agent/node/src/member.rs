@@ -39,7 +39,7 @@ pub struct StartParams {
     pub managers: Managers,
     /// This node's manager, if it is already running.
     pub running: Option<RunningManager>,
-    /// Raft id of the manager that has yet to be restarted.
+    /// The Raft id of this node's manager, if that manager has yet to be restarted.
     pub stored_raft_id: Option<u64>,
     /// The unlock key that encrypts the stored keys.
     pub unlock_key: Option<UnlockKey>,
@@ -109,7 +109,8 @@ impl Member {
         let desired = channels.desired.subscribe();
         let network = channels.network.subscribe();
         let is_new = desired.borrow().assignments.is_empty();
-        // These two tasks end by themselves, because some of their steps must not be cut short.
+        // These two tasks are not aborted at shutdown but stop by themselves, because some of their steps
+        // must not be cut short.
         self.tasks.spawn(reconciler::run(reconciler::Setup {
             channels: reconciler::Channels::new(&channels),
             engine: engine.clone(),

@@ -115,7 +115,8 @@ struct Reconciler {
     results: (mpsc::Sender<ActionResult>, mpsc::Receiver<ActionResult>),
     /// The tasks for which files may have been created on this host.
     tasks_with_files: BTreeSet<String>,
-    /// Scans the disk for such tasks, which may be slow. At most one scan runs at a time.
+    /// The background scan of the disk for tasks that have files. It may be slow, and at most one runs at a
+    /// time.
     file_scan: JoinSet<Result<BTreeSet<String>, FileError>>,
     /// Whether local networks may have become unused.
     needs_network_cleanup: bool,
@@ -133,7 +134,7 @@ pub async fn run(setup: Setup) {
     let reconciler = Reconciler::new(setup);
     let shutdown = reconciler.worker.channels.shutdown.clone();
     let calls = reconciler.worker.calls.clone();
-    // The sweep runs in a separate task, because the disk may hang.
+    // Cancelled volume downloads are cleaned up in a separate task, because the disk may hang.
     let worker = reconciler.worker.clone();
     let _sweep = AbortOnDropHandle::new(tokio::spawn(async move { worker.volumes.sweep().await }));
     tokio::select! {
@@ -303,7 +304,8 @@ impl Reconciler {
             self.tasks_with_files.remove(&task_id);
             self.remove_files(task_id);
         }
-        // Between create and start, Docker does not protect a container's networks from removal.
+        // Remove unused networks only while no Engine call is in flight. Docker does not protect the networks
+        // of a container that is created but not yet started.
         let is_idle = self.observed.busy.is_empty() && self.observed.inspecting.is_empty();
         if self.needs_network_cleanup && is_idle {
             self.needs_network_cleanup = false;
@@ -407,9 +409,9 @@ impl Reconciler {
         Ok(())
     }
 
-    /// The Engine reports a container's exit before it tears down the container's network, and does not
-    /// respond to inspections meanwhile. So the exit is taken from the event itself, unless the result of an
-    /// earlier inspection could still overwrite it.
+    /// Handles one container event. An exit is recorded from the event itself, unless the result of an
+    /// earlier inspection could still overwrite it. An inspection would be slow: after reporting an exit, the
+    /// Engine does not respond to inspections until it has torn down the container's network.
     fn handle_event(&mut self, event: ContainerEvent) {
         let id = event.container_id;
         let exit_code = event.exit_code.filter(|_| event.action == "die");
@@ -422,8 +424,8 @@ impl Reconciler {
         self.inspections.inspect_changed(id, event.task_id);
     }
 
-    /// After a failed inspection, the containers are listed before the task proceeds. Otherwise a job that
-    /// has already run and exited could still count as created, and be started again.
+    /// Applies the results of inspections. If one has failed, lists all containers before its task proceeds.
+    /// Otherwise a job that has already run and exited could still count as created, and be started again.
     async fn handle_inspections(&mut self, results: Vec<Inspection>) -> Result<(), EngineError> {
         let needs_list = results
             .iter()
@@ -437,8 +439,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// A container that cannot be inspected never counts as gone, because a second container would then start
-    /// on its volumes.
+    /// Applies the result of one inspection. A container that cannot be inspected never counts as gone,
+    /// because a second container would then start on its volumes.
     fn handle_inspection(&mut self, inspected: Inspection) {
         let containers = &mut self.observed.containers;
         match inspected.result {
@@ -457,8 +459,8 @@ impl Reconciler {
         }
     }
 
-    /// Removes a task's files. While its exited container is kept, the files that it mounts from disk stay.
-    /// Files that cannot be removed now are found again at the next full listing.
+    /// Removes a task's files. If the task's exited container still exists, the files that it mounts from
+    /// disk stay. Files that cannot be removed now are found again at the next full listing.
     fn remove_files(&self, task_id: String) {
         let files = self.worker.files.clone();
         let has_container = self.observed.containers.values().any(|c| c.task_id == task_id);

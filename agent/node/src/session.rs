@@ -29,10 +29,10 @@ mod tests;
 
 /// A report is sent again if the assignments do not reflect it after this time.
 const RESEND_INTERVAL: Duration = Duration::from_secs(5);
-/// A client that accepts no message for this long is replaced, so that neither side waits for the other
-/// forever.
+/// How long the session's RPC client may take to accept a message. After this time the client is replaced, so
+/// that neither side waits for the other forever.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause before a new client is started.
+/// The pause before a new RPC client is started.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 
 /// The channels and addresses that the session uses.
@@ -88,7 +88,7 @@ struct Session {
     high_water_mark: SeenIndexFile,
     logs: LogStreamer,
     tunnels: TunnelOpener,
-    /// The last node status that was given to the client.
+    /// The last node status that was passed to the RPC client.
     node_status: NodeStatus,
     connected: bool,
     reported: SentStatuses,
@@ -136,8 +136,8 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
 }
 
 impl Session {
-    /// Returns why the client must be replaced: it has ended, it hangs, or its assignments cannot be applied
-    /// to the current ones.
+    /// Exchanges messages with the RPC client until the client must be replaced, and returns the reason: it
+    /// has ended, it hangs, or its changes do not apply to the current assignments.
     async fn serve(&mut self, mut client: SessionHandle) -> String {
         let mut condition = self.channels.reporter.subscribe();
         let mut description = self.channels.description.clone();
@@ -203,11 +203,13 @@ impl Session {
         Ok(())
     }
 
-    /// Writes the assignment cache first, so that a crash loses nothing that the node has acted on.
+    /// Stores the new assignments, then publishes them. Storing comes first, so that a crash loses nothing
+    /// that the node has acted on.
     async fn apply_assignments(&mut self, desired: DesiredState) {
         self.storage.store(&desired).await;
         if let Some(mut managers) = desired.managers() {
-            // The swarm may still know this node's own manager by an address that is gone.
+            // Add the current address of this node's own manager. The assignments may still list an old
+            // address.
             let advertised = &self.channels.advertise;
             if self.channels.manager.borrow().is_some() && !managers.addresses.contains(advertised) {
                 managers.addresses.push(advertised.clone());
@@ -229,7 +231,7 @@ impl Session {
             manager: None,
             last_error: reason,
         });
-        // The next session begins with a COMPLETE set; until then nothing is deleted.
+        // The next session begins by sending the complete assignments. Until then, nothing is deleted.
         self.channels.desired.send_if_modified(|desired| {
             desired.complete = false;
             // Receivers need not be woken for this change.
@@ -268,8 +270,8 @@ impl Session {
         send(client, NodeMessage::Report(reports)).await
     }
 
-    /// Reports the index of the assignments that this node's tables have applied. The managers release a
-    /// stopping task only after that.
+    /// Reports the Raft index that this node's network has applied. The managers wait for this report before
+    /// they let a stopping task get its stop signal.
     async fn acknowledge(&mut self, client: &SessionHandle) -> Result<(), String> {
         let applied = *self.channels.applied.borrow();
         if !self.connected || applied <= self.acknowledged {

@@ -20,8 +20,8 @@ use skep_host::docker_socket::engine_socket;
 use skep_host::io::systemd;
 use skep_host::say_error;
 
-/// The wait until no node sends new connections to this node's tasks. Other nodes learn of the shutdown from
-/// the next probe.
+/// How long the shutdown waits for other nodes to stop sending new connections to this node's tasks. They
+/// learn of the shutdown from the next probe.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 /// A copy of Docker's settings without `live-restore`. It is in memory, so a reboot removes it.
 const TEMP_SETTINGS: &str = "/run/skep/daemon.json";

@@ -36,7 +36,7 @@ const AGENT_DOWN_MESSAGE: &str = "Skep is not running on this node: see systemct
 pub struct Relay {
     agent: PathBuf,
     engine: PathBuf,
-    /// The agent's systemd unit. Requests do not wait if the unit was stopped.
+    /// The agent's systemd unit. If the unit was stopped, requests do not wait for the agent.
     unit: Option<&'static str>,
     /// How long requests wait for an agent that is down.
     wait_timeout: Duration,

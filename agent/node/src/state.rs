@@ -44,8 +44,8 @@ pub struct AgentContext {
     /// The files that the gateway's container mounts.
     pub gateway: GatewayFiles,
     pub driver: Driver,
-    /// False only in the simulation, whose hosts have no kernel of their own. Their containers get no
-    /// networks.
+    /// Whether this node has an eBPF data plane. It is false only in the simulation, whose hosts have no
+    /// kernel of their own. Their containers get no networks.
     pub has_data_plane: bool,
     /// The program that moves floating IPs through a cloud provider's API.
     pub ingress_hook: Option<PathBuf>,
@@ -105,7 +105,7 @@ pub struct MemberChannels {
     pub cluster_id: String,
     /// Routable address of this node, without port.
     pub address: String,
-    /// Empty means the same as `address`.
+    /// The address for overlay traffic. Empty means the same as `address`.
     pub data_path_address: String,
     /// `host:port` of this node's manager, if it has or gets one.
     pub advertise: String,
@@ -119,15 +119,15 @@ pub struct MemberChannels {
     pub identity: watch::Sender<Identity>,
     /// The node's own manager, while it has one. Written by `member/role.rs`.
     pub manager: watch::Sender<Option<Arc<Manager>>>,
-    /// Written by `member/role.rs`.
+    /// The node's progress towards its assigned role. Written by `member/role.rs`.
     pub role_status: watch::Sender<RoleStatus>,
     /// The managers' addresses. Written by the session, and by [`add_manager`].
     pub managers: watch::Sender<Managers>,
     /// The node's assignments. Written by the session.
     pub desired: watch::Sender<DesiredState>,
-    /// Written by the session.
+    /// The state of the session with a manager. Written by the session.
     pub session_status: watch::Sender<SessionStatus>,
-    /// Written by the reconciler.
+    /// The status of each task on this node. Written by the reconciler.
     pub statuses: watch::Sender<Statuses>,
     /// The Docker Engine's description of this node. The reconciler writes it whenever it finds the Engine,
     /// and `member/description.rs` writes it too.
@@ -262,7 +262,7 @@ pub fn add_manager(managers: &watch::Sender<Managers>, own_manager: Option<&Mana
     });
 }
 
-/// Records a task's facts and problems in the node's condition, which the session sends to the leader.
+/// Records facts and problems in the node's condition, which the session sends to the leader.
 #[derive(Clone)]
 pub struct ConditionReporter(watch::Sender<Condition>);
 

@@ -20,7 +20,7 @@ use crate::state::ConditionReporter;
 
 /// The timeout for a write. A busy disk may take this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout for a write that has already timed out once.
+/// How long to keep waiting for a write that has already timed out once.
 const STALLED_WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub struct Storage {

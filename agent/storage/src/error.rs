@@ -5,8 +5,8 @@ use rustix::io::Errno;
 /// Using an alias keeps serde from trying to borrow `&'static str` fields from its input.
 type StaticStr = &'static str;
 
-/// The reason why a transfer failed. Each message is a complete user-facing clause. A side that fails sends
-/// its message to the other side.
+/// The reason why a transfer failed. Each message can be shown to users as it is. A side that fails sends its
+/// message to the other side.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 pub enum Error {
     #[error("cannot {action} {path} on the {side}: {errno}")]
@@ -61,7 +61,7 @@ impl Error {
         Self::Worker(format!("the volume worker process failed: {cause}"))
     }
 
-    /// Replaces the variants that serde skips by their text.
+    /// Converts a variant that serde cannot serialize into [`Error::Worker`] with the same message.
     pub(crate) fn into_serializable(self) -> Self {
         match self {
             Self::File { .. } | Self::Unsupported { .. } | Self::Protocol(_) => {

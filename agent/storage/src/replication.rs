@@ -1,10 +1,10 @@
 //! Replicates directories to a standby node. The standby copy is always a consistent snapshot of all
 //! directories, and earlier recovery points are kept for a day.
 //!
-//! A [`Replicator`] on the source sends changes in the same way as a move. The programs are frozen only while
-//! it captures the last changes, which it sends afterwards. [`run_standby`] on the target collects the
-//! changes, and applies them atomically (`replication/store.rs`). [`unpack`] restores a recovery point into
-//! real directories, and [`send_back`] sends one to the source.
+//! A [`Replicator`] on the source sends changes in the same way as a volume move. The programs that write to
+//! the directories are frozen only while it captures the last changes, which it sends afterwards.
+//! [`run_standby`] on the target collects the changes, and applies them atomically (`replication/store.rs`).
+//! [`unpack`] restores a recovery point into real directories, and [`send_back`] sends one to the source.
 
 #[cfg(test)]
 mod fuzz;

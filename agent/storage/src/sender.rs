@@ -45,8 +45,8 @@ impl Sender {
         self.0.run(Session::live_pass).await
     }
 
-    /// Repeats passes as long as they get significantly shorter. Returns the last pass, whose duration
-    /// estimates that of [`Self::finish`].
+    /// Repeats passes as long as they get significantly shorter. Returns the statistics of the last pass,
+    /// whose duration is an estimate for [`Self::finish`].
     pub async fn catch_up(&mut self) -> Result<PassStats, Error> {
         self.0.catch_up(Session::live_pass).await
     }

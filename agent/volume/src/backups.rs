@@ -78,8 +78,8 @@ async fn start_due(manager: Arc<Manager>, clock: Clock) {
     }
 }
 
-/// Runs `start` for each job. Runs `sweep` at startup and after each job ends, and retries it until it
-/// succeeds.
+/// Runs `start` for each job, and `sweep` to remove what jobs have left behind. `sweep` runs at startup and
+/// after each job ends, and is retried until it succeeds.
 async fn reconcile<J, S>(
     mut desired: watch::Receiver<DesiredState>,
     start: impl Fn(watch::Receiver<VolumeJobAssignment>) -> J,

@@ -26,9 +26,11 @@ pub struct NodeContext {
     pub manager: watch::Receiver<Option<Arc<Manager>>>,
     pub desired: watch::Receiver<DesiredState>,
     pub statuses: watch::Receiver<Statuses>,
-    /// Requests to fetch a relayed connection from a manager. The listener subscribes to them while it runs.
+    /// Requests to connect to a manager that relays a volume transfer. The listener subscribes to them while
+    /// it runs.
     pub relays: broadcast::Sender<TunnelRequest>,
-    /// Held during each freeze, because the end of one freeze would thaw the containers of another.
+    /// The lock that lets only one freeze of containers run at a time. Otherwise the end of one freeze would
+    /// thaw the containers of another.
     pub freezing: Arc<Mutex<()>>,
     /// Tracks writes to the state directory. A node that leaves waits for them before it empties the
     /// directory.

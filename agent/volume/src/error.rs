@@ -1,5 +1,5 @@
-//! The error of a step in a move or a backup, and the steps that both nodes share: aborting, and retrying the
-//! cleanup until it succeeds.
+//! The error type of volume moves and backups. Also has the steps that a move's source and target share:
+//! aborting, and retrying the cleanup until it succeeds.
 
 use std::time::Duration;
 
@@ -85,8 +85,8 @@ pub async fn until<T>(assignment: &watch::Receiver<T>, condition: impl FnMut(&T)
     }
 }
 
-/// Runs `work` until the leader has decided the move. If `work` fails, reports that to the managers, and the
-/// leader then ends the move.
+/// Runs `work` until the leader has decided whether the move succeeds. If `work` fails, reports that to the
+/// managers, and the leader then ends the move.
 pub async fn until_decided(
     assignment: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
@@ -106,8 +106,8 @@ pub async fn until_decided(
     }
 }
 
-/// Repeats `step` until it succeeds. Until then, the scheduler keeps the volumes' tasks off this node. `step`
-/// returns the names of the retained data.
+/// Repeats the cleanup `step` of a move until it succeeds. Until then, the scheduler keeps the volumes' tasks
+/// off this node. `step` returns the names under which it has retained old data.
 pub async fn clean_up<F>(status: &watch::Sender<MoveStatus>, step: impl Fn() -> F)
 where
     F: Future<Output = Result<Vec<String>, VolumeError>>,

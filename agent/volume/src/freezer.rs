@@ -26,13 +26,13 @@ use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::process::volume_command;
 
-/// Lists the freezer files of the frozen containers. It is in the agent's run directory, which a reboot
-/// empties.
+/// The name of the file that lists the cgroup freezer files of all frozen containers. It is in the agent's
+/// run directory, which a reboot empties.
 const MARKER_FILE: &str = "frozen";
 /// The freezer file's name in cgroup v1 and v2.
 const FREEZER_FILE_V1: &str = "freezer.state";
 const FREEZER_FILE_V2: &str = "cgroup.freeze";
-/// Extra time for the guard to start and to exit.
+/// Extra time for the guard process, which freezes and thaws, to start and to exit.
 const GUARD_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Returns the cgroup file that freezes all processes of a container, or `None` if the container has exited.
@@ -46,8 +46,8 @@ fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Volu
         .into_iter()
         .find_map(|(controller, file)| {
             let cgroup_dir = skep_host::core::cgroup::cgroup_dir(&mounts, &groups, controller)?;
-            // The container's init process may have moved into a child cgroup. A cgroup without the
-            // container's id may hold other programs.
+            // Find the ancestor cgroup that is named after the container, because its init process may have
+            // moved into a child cgroup. A cgroup without the container's id may hold other programs.
             let is_container = |group: &&Path| {
                 group
                     .file_name()
@@ -59,8 +59,8 @@ fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Volu
     found.map(Some).ok_or_else(missing)
 }
 
-/// The files that freeze these containers. A container that a user has paused is left out, because it must
-/// stay paused.
+/// Returns the cgroup files that freeze these containers. A container that a user has paused is left out,
+/// because it must stay paused.
 pub fn freezer_files_of(containers: &[ContainerInspectResponse]) -> Result<Vec<PathBuf>, VolumeError> {
     let mut freezer_files = Vec::new();
     for ContainerInspectResponse { id, state, .. } in containers {
@@ -120,7 +120,7 @@ fn is_frozen(freezer_file: &Path) -> io::Result<bool> {
     Ok(if_found(fs::read_to_string(file))?.is_none_or(|text| text.lines().any(|found| found == line)))
 }
 
-/// Tries all freezer files, and returns the first error.
+/// Thaws all cgroups, even if some fail. Returns the first error.
 fn thaw(freezer_files: &[PathBuf]) -> io::Result<()> {
     let results: Vec<_> = freezer_files
         .iter()
@@ -173,8 +173,8 @@ impl Freezer {
         work: impl Future<Output = Result<(), VolumeError>>,
     ) -> Result<Option<Duration>, VolumeError> {
         let _guard = self.lock.lock().await;
-        // Skip containers that are frozen already. The watchdog may have frozen them, and they must not be
-        // thawed.
+        // Skip containers that are frozen already. The lease watchdog may have frozen them, and then they
+        // must not be thawed.
         let running = freezer_files
             .iter()
             .filter(|freezer_file| !is_frozen(freezer_file).unwrap_or(false));

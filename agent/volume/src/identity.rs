@@ -32,7 +32,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after an error, and while the managers' records differ from the report.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The max number of markers in one report.
+/// The max number of volume markers (id and generation) in one report.
 const MAX_MARKERS: usize = 1024;
 
 /// The I/O operations of [`report_loop`].
@@ -54,8 +54,8 @@ pub async fn run(context: NodeContext) {
     report_loop(&node, desired, statuses).await;
 }
 
-/// A change of these values starts a scan early: the node's volumes, and the progress of the tasks that have
-/// mounts.
+/// The values whose change triggers an early scan: the node's volumes, and the progress of the tasks that
+/// have mounts.
 #[derive(PartialEq)]
 struct Trigger {
     is_complete: bool,
@@ -192,7 +192,8 @@ impl Host for Node {
         }
         let query_engine = async || self.store.engine.info().await.map(|info| info.data_root);
         let data_root = self.data_root.get_or_try_init(query_engine).await?.clone();
-        // The states of the volumes must reach the managers even if the disk is dead.
+        // A failure to list the markers is not fatal, because the volumes' states must reach the managers
+        // even if the disk is dead.
         let mut markers = blocking(move || crate::local::marker::list_all(&data_root))
             .await
             .unwrap_or_else(|error| {

@@ -102,7 +102,8 @@ async fn update_config(
                 Some(lease) => Some(lease.dirs.clone()),
                 None => volume_dirs(&Store::new(context), &assignment).await?,
             };
-            // New terms wait until all volumes exist, because the watchdog could not find their containers.
+            // Keep the lease's old config until all its volumes exist. Without them, the watchdog could not
+            // find their containers.
             let lease = dirs
                 .map(|dirs| LeaseConfig { assignment, dirs })
                 .or_else(|| old.leases.get(id).cloned());
@@ -148,8 +149,8 @@ fn start_watchdog(
     Ok(())
 }
 
-/// Reports to the managers which epochs the watchdog has armed, and which leases the witnesses are not
-/// renewing.
+/// Reports to the managers which epoch of each lease the watchdog enforces (has *armed*), and which leases
+/// the witnesses are not renewing.
 async fn report(context: &NodeContext, files: &Files, desired: &DesiredState) -> Result<(), VolumeError> {
     let (armed, state) = in_place(|| Ok::<_, VolumeError>((files.armed()?, files.state()?)))?;
     for assignment in desired

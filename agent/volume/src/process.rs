@@ -6,7 +6,8 @@ use skep_host::logging;
 use skep_storage::worker::Launcher;
 use tokio::process::Command;
 
-/// Runs all bulk work on the contents of volumes, except the work on the backup repository.
+/// Starts the `skep volume transfer` processes. They do all bulk work on the contents of volumes, except the
+/// work on the backup repository.
 pub const TRANSFER: Launcher = Launcher(|| volume_command("transfer"));
 
 /// Builds a `skep volume` command. `/proc/self/exe` is the running program, even if an upgrade has replaced

@@ -38,8 +38,8 @@ use crate::transport::listener::Listener;
 use rounds::RoundRunner;
 use store::StandbyStore;
 
-/// The minimum interval between the leader's plans. In a large swarm, the interval is `BACKOFF_FACTOR` times
-/// the duration of a plan.
+/// The minimum interval between two runs of the replication planner. In a large swarm, the interval grows to
+/// `BACKOFF_FACTOR` times the duration of a run.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const BACKOFF_FACTOR: u32 = 50;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);

@@ -47,8 +47,8 @@ pub enum Request {
     Repository,
     /// Checks what a location holds, and returns a [`ProbeResult`].
     Probe(RepositoryConfig),
-    /// Sets the repository, and returns whether the key may delete. Without a password, the swarm's master
-    /// key must open the repository.
+    /// Sets the repository, and returns whether its access key may delete files. If no password is given, the
+    /// swarm's master key must be able to open the repository.
     SetRepository {
         config: RepositoryConfig,
         password: Option<String>,
@@ -184,7 +184,7 @@ pub async fn handle_request(manager: &Manager, local_node_id: &str, request: Val
         })),
         Request::RemoveRepository => set_repository(None),
         Request::ConfirmPassword(password) => {
-            // An earlier password is as good as the newest one, but only the repository can check it.
+            // An earlier password is accepted too, but only the repository can verify it.
             if digest(&password) != repository()?.unconfirmed_password {
                 let repository_config = &repository()?.config;
                 ensure!(
@@ -429,7 +429,8 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         "{} is down",
         state.name_of_node(&job.node_id)
     );
-    // A prune would wait for these jobs, and all later backups would wait for the prune.
+    // Refuse a prune while other jobs run. It would wait for them, and all later backups would wait for the
+    // prune.
     ensure!(
         job.kind() != VolumeJobKind::Prune || !state.volume_jobs.values().any(|other| other.is_active()),
         "other jobs are under way: try again when they have ended"

@@ -13,8 +13,8 @@ pub type Bytes = [u8; 32];
 pub struct PrivateKey(Bytes);
 
 impl PrivateKey {
-    /// Creates a key from these bytes, clamped (RFC 7748, section 5) so that it equals the key that devices
-    /// report.
+    /// Creates a key from `bytes`. Clamps them (RFC 7748, section 5), so that the key equals the one that a
+    /// WireGuard device reports back.
     pub fn new(mut bytes: Bytes) -> Self {
         bytes[0] &= 248;
         bytes[31] = (bytes[31] & 127) | 64;

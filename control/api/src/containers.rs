@@ -1,6 +1,7 @@
 //! Handles `docker run`, `create`, `ps`, `inspect`, `restart` and `rm` of containers on this node. A
-//! container on an overlay network gets its address from the swarm ("Could not attach to network ...").
-//! `docker restart` only stops a task's container, because the swarm starts a new one.
+//! container on an overlay network gets its address from the swarm. If that fails, the error is "Could not
+//! attach to network ...". `docker restart` only stops a task's container, because the swarm starts a new
+//! one.
 //!
 //! The Engine serves these requests. If the container belongs to a task on another node, that node's Engine
 //! does (`remote.rs`). Responses show the swarm's networks instead of the local Docker networks that
@@ -83,8 +84,8 @@ async fn handle_local(
     }
 }
 
-/// Only stops a task's container: the task then ends, and the swarm starts another. A real restart could
-/// reuse an address that has been reassigned in the meantime.
+/// Handles `docker restart`. A task's container is only stopped: the task then ends, and the swarm starts
+/// another. A real restart could reuse an address that has been reassigned in the meantime.
 async fn restart(api: &Api, reference: &str, mut call: ApiRequest) -> ApiResult {
     let (status, container) = api.engine.inspect_container(reference).await?;
     if status == StatusCode::OK && container["Config"]["Labels"][TASK_LABEL].is_string() {
@@ -164,14 +165,15 @@ async fn create_attached(
         return Err(bad_request(reason));
     }
     let is_old = engine < MULTIPLE_ENDPOINTS;
-    // On an overlay, the MAC address is derived from the IP address.
+    // Skip this if the primary network is an overlay, where the MAC address is derived from the IP address.
     if is_old && mode_attachments.clone().next().is_none() {
         engine_compat::move_mac_address(&mut body);
     }
     if !attachments.is_empty() {
         container::write_attachments(&mut body, attachments);
-        // Newer Engines look up `NetworkMode` at every connect, and a local network gets a new id when the
-        // node recreates it. Older Engines need the id, because they allow two networks with the same name.
+        // On newer Engines, put the network's name in `NetworkMode`. They look it up at every connect, and
+        // the id changes when the node recreates the network. Older Engines need the id, because they allow
+        // two networks with the same name.
         if !is_old && let Some(attachment) = mode_attachments.clone().next() {
             body["HostConfig"]["NetworkMode"] = Value::String(attachment.name.clone());
         }
@@ -209,8 +211,8 @@ async fn create_attached(
     json_response(StatusCode::CREATED, &created)
 }
 
-/// Connects a new container to the networks that an old Engine did not accept at creation, and reports to the
-/// swarm which container owns the attachments.
+/// Completes the attachments of a newly created container. Connects it to the networks that an old Engine did
+/// not accept in the create request. Then tells the swarm which container owns the attachments.
 async fn finish_attachments(
     api: &Api,
     id: &str,
@@ -244,9 +246,8 @@ async fn finish_attachments(
     Ok(())
 }
 
-/// Resolves a network reference in a container's body to an overlay, in the form that `attach` takes. On a
-/// worker, a network unknown to both the Engine and this node may still belong to the swarm, so the reference
-/// is returned unchanged.
+/// Resolves a network name or id to an overlay, for use with `attach`. Returns `None` if it is not an
+/// overlay. A worker does not know all overlays, so it returns an unknown reference unchanged.
 pub async fn resolve_overlay(api: &Api, reference: &str) -> Result<Option<String>, ApiError> {
     if container::is_predefined(reference) {
         return Ok(None);

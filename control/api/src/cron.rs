@@ -61,7 +61,7 @@ fn service_json(state: &ClusterState, service: &Service, status: &CronStatus, no
     }
 }
 
-/// Formats times in the schedule's time zone.
+/// Builds the JSON of one run, with times in the schedule's time zone.
 fn run_json(run: &Run, settings: Option<&Settings>) -> CronRun {
     let time = |at: Timestamp| match settings {
         _ if at == 0 => None,
@@ -104,7 +104,7 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let concurrency = match settings.concurrency {
         _ if replace => Concurrency::Replace,
         Concurrency::Allow => Concurrency::Allow,
-        // The user may not know that another run is in progress.
+        // Replace a run in progress only on explicit request, because the user may not know about that run.
         Concurrency::Forbid | Concurrency::Replace => Concurrency::Forbid,
     };
     let run = RunService {

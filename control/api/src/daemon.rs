@@ -93,7 +93,8 @@ pub struct ApiError {
 pub struct Addresses {
     pub v4: String,
     pub v6: String,
-    /// Additional source addresses, from the container's label `skep.network.sources`. Only set in a request.
+    /// The container's label `skep.network.sources`: additional source addresses that it may use. Only set
+    /// when addresses are requested.
     pub sources: Option<String>,
 }
 
@@ -120,14 +121,14 @@ pub struct GrantedAttachment {
 #[async_trait]
 pub trait NodeDaemon: Send + Sync + 'static {
     fn membership(&self) -> Membership;
-    /// Waits until a starting node knows its membership and, on a manager, until the manager runs. The wait
-    /// is bounded, and skipped if the node started long ago.
+    /// Waits until a starting node knows whether it is in a swarm. On a manager node, also waits until the
+    /// manager runs. The wait has a timeout, and is skipped if the node started long ago.
     async fn wait_started(&self);
     /// Waits until no init, join, leave or unlock is in progress on this node.
     async fn wait_idle(&self);
     /// Waits until this node's manager differs from `current`, and returns the new one, if any.
     async fn wait_manager_change(&self, current: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
-    /// Whether this worker has retained its store from when it was a manager, and could resume from it.
+    /// Whether this worker still has the Raft store from its time as a manager, and could resume from it.
     fn has_retained_store(&self) -> bool;
     /// Creates a swarm, and returns this node's id.
     async fn init(&self, request: InitRequest) -> Result<String, ApiError>;
@@ -137,11 +138,12 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError>;
     /// Makes this node the only manager of the swarm in `backup`. Returns the manager's `host:port`.
     async fn restore(&self, request: RestoreRequest, backup: Bytes) -> Result<String, ApiError>;
-    /// Gives this node a manager's current address. Returns the manager's `host:port`.
+    /// Tells this node the current address of a manager (`skep swarm reconnect`). Returns the manager's
+    /// `host:port`.
     async fn reconnect(&self, request: ReconnectRequest) -> Result<String, ApiError>;
     /// The problems of this node's network, for `docker info`.
     fn warnings(&self) -> Vec<String>;
-    /// This node's current assignments. They are also all that a worker knows about its networks.
+    /// This node's current assignments. A worker has no other information about its networks.
     fn assignments(&self) -> Arc<Assignments>;
     /// The ports that containers on overlays publish on this node, by the Engine's endpoint id.
     fn host_ports(&self) -> BTreeMap<String, Vec<HostPort>> {
@@ -158,13 +160,13 @@ pub trait NodeDaemon: Send + Sync + 'static {
         links: BTreeMap<String, String>,
         requested: &Addresses,
     ) -> Result<GrantedAttachment, ApiError>;
-    /// Binds a reservation to the container that was created.
+    /// Records which container owns an address that [`Self::attach`] has reserved.
     async fn confirm_attachment(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError>;
-    /// Releases a reservation, for example after a failed create.
+    /// Releases a reserved address, for example if the container could not be created.
     async fn detach(&self, attachment_id: &str) -> Result<(), ApiError>;
     /// Connects to a port inside the container of a task of this node.
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError>;
-    /// The sockets given to containers that mount Docker's socket.
+    /// The socket paths that replace Docker's socket in containers that mount it.
     fn sockets(&self) -> Sockets;
     /// Refuses an unknown option in a `skep.http.*` label. Only a daemon that contains the gateway knows
     /// these options.
@@ -191,8 +193,9 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn inventory(&self, _names: &str) -> Option<InventoryResponse> {
         None
     }
-    /// The body of `GET /skep/<path>`, which the `skep` command reads. `None` if there is no such endpoint.
-    /// Served with any API version prefix or none, and never forwarded to the Engine.
+    /// Returns the response body for `GET /skep/<path>`, or `None` if there is no such endpoint. The `skep`
+    /// command uses these endpoints. They work with or without an API version prefix, and are never forwarded
+    /// to the Engine.
     async fn handle_get(&self, path: &str) -> Option<serde_json::Value>;
     /// Subscribes to this node's network flows, for as long as the receiver lives.
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError>;

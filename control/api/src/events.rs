@@ -29,8 +29,9 @@ use crate::proxy::{ApiRequest, proxy_with_body, stream_response as pass_stream};
 use crate::response::{ApiResult, BoxError, bad_request, channel_body, filters};
 use log::TimeRange;
 
-/// The number of lines buffered for a slow client. A full buffer blocks the Engine's stream. A client that
-/// misses more than [`log::HISTORY`] swarm events is disconnected, so that it resubscribes.
+/// The number of lines buffered for a slow client. While the buffer is full, the Engine's stream is not read.
+/// A client that falls more than [`log::HISTORY`] swarm events behind is disconnected, so that it
+/// resubscribes.
 const CHANNEL_CAPACITY: usize = 64;
 const NO_LEADER_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The max size of a line from the Engine, in bytes.
@@ -99,7 +100,7 @@ pub(super) fn now() -> Timestamp {
     Timestamp::try_from(now).unwrap_or(Timestamp::MAX)
 }
 
-/// Serves `/events`. The response ends when the Engine's stream does (`until`).
+/// Serves `/events`. The response ends when the Engine's event stream ends, for example at the time `until`.
 pub async fn stream(api: &Arc<Api>, mut call: ApiRequest, query: &Query) -> ApiResult {
     let filters = filters(query, &FILTERS)?;
     let time = |key: &str| match query.get(key) {
@@ -193,8 +194,8 @@ fn encode_line(event: &Event) -> Bytes {
     Bytes::from(text)
 }
 
-/// Takes the complete lines from `buffer`. Replaces the ids of local networks, and drops their create and
-/// remove events.
+/// Takes the Engine's complete event lines from `buffer`. Replaces the ids of local networks with swarm
+/// network ids, and drops the create and remove events of local networks.
 fn take_engine_lines(api: &Api, buffer: &mut Vec<u8>) -> Bytes {
     let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else {
         return Bytes::new();

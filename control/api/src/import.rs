@@ -1,5 +1,5 @@
-//! `POST /skep/import`: `skep migrate run` brings an object of a Docker swarm into this swarm. Unlike the
-//! Docker API, this request keeps the object's id.
+//! Serves `POST /skep/import`, with which `skep migrate run` imports an object from Docker Swarm. Unlike a
+//! create request of the Docker API, an import keeps the object's id.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
@@ -9,7 +9,8 @@ use skep_model::{Change, Command};
 use crate::Api;
 use crate::response::{ApiResult, bad_request, empty, read_bytes};
 
-/// Proposes the change in the request body, which is an encoded [`Command`]. Its other fields are ignored.
+/// Proposes the change in the request body. The body is an encoded [`Command`], of which only the change is
+/// used.
 pub async fn propose(api: &Api, mut body: Incoming) -> ApiResult {
     api.daemon.wait_started().await;
     let command = Command::decode(read_bytes(&mut body).await?);

@@ -76,7 +76,8 @@ pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     })
 }
 
-/// `GET /skep/ingress/allow`: the swarm's default, and the services with a label of their own.
+/// `GET /skep/ingress/allow`: returns the swarm's default list of allowed clients, and the services that
+/// override it with a label.
 pub async fn allowed(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let default = allow_list::default_networks(&state);
@@ -99,8 +100,8 @@ fn format_networks(networks: &[IpNet]) -> Vec<String> {
     }
 }
 
-/// `POST /skep/ingress/allow`: sets the swarm's label, for which the docker CLI has no option. Responds like
-/// `GET`.
+/// `POST /skep/ingress/allow`: sets the default list of allowed clients. It is stored as a swarm label, which
+/// the docker CLI cannot set. Responds like `GET`.
 pub async fn allow(api: &Api, body: Incoming) -> ApiResult {
     let body: SetAllowList = read_skep_json(body).await?;
     let networks = allow_list::parse(&body.allow).map_err(bad_request)?;
@@ -109,8 +110,8 @@ pub async fn allow(api: &Api, body: Incoming) -> ApiResult {
     allowed(api).await
 }
 
-/// `GET /skep/ingress/ipv6`: the swarm's default, and the result for each service with a port in the routing
-/// mesh.
+/// `GET /skep/ingress/ipv6`: returns whether published ports accept IPv6 clients, by default and for each
+/// service in the routing mesh.
 pub async fn ipv6(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let mut services: Vec<_> = state
@@ -129,7 +130,8 @@ pub async fn ipv6(api: &Api) -> ApiResult {
     })
 }
 
-/// `POST /skep/ingress/ipv6`: sets the swarm's default. Responds like `GET`.
+/// `POST /skep/ingress/ipv6`: sets whether published ports accept IPv6 clients by default. Responds like
+/// `GET`.
 pub async fn set_ipv6(api: &Api, body: Incoming) -> ApiResult {
     let body: SetIpv6 = read_skep_json(body).await?;
     set_label(api, ingress_ipv6::LABEL, Some(body.enabled.to_string())).await?;

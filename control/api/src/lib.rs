@@ -95,9 +95,9 @@ const SHUTDOWN_MESSAGE: &str = "Skep was stopped or restarted on this node befor
 /// Serves the API on `listener` until `shutdown`. Open requests then get one second to finish before they
 /// fail.
 ///
-/// Only `skep relay` connects to `relay`; it first sends the uid of the client that it forwards.
+/// Only `skep relay` connects to the listener `relay`. It first sends the uid of the client that it forwards.
 /// `engine_socket` is the Docker Engine's Unix socket, which may be unavailable at any time. `tunnels` yields
-/// reverse tunnels from managers whose clients address a container on this node.
+/// the reverse tunnels through which managers forward requests for containers on this node.
 pub async fn serve(
     listener: UnixListener,
     relay: UnixListener,
@@ -135,7 +135,7 @@ pub async fn serve(
             stream = next_connection(&relay) => spawn_connection(stream, true),
         }
     }
-    // New clients are refused from now on, and the relay holds their requests for the next agent.
+    // Refuse new clients from now on. `skep relay` holds their requests until the agent is back.
     for (listener, is_relayed) in [(listener, false), (relay, true)] {
         match io::backlog::close(listener) {
             Ok(waiting) => waiting
@@ -205,7 +205,8 @@ where
     let stopping = async {
         shutdown.cancelled().await;
         let deadline = Instant::now() + SHUTDOWN_GRACE;
-        // hyper would close a new connection without a response, although its request is in flight.
+        // Wait for the first request of a new connection. hyper would otherwise close the connection without
+        // a response, although the request is on its way.
         drop(timeout_at(deadline, stage.wait_for(|stage| *stage != RequestStage::New)).await);
         deadline
     };

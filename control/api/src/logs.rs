@@ -29,7 +29,7 @@ pub use source::container_log;
 /// The number of chunks buffered for a slow client, across all tasks. A full buffer blocks the Engines'
 /// streams.
 const CHANNEL_CAPACITY: usize = 32;
-/// The first version in which framed logs have their own content type.
+/// The first API version in which multiplexed log streams have their own content type.
 const MULTIPLEXED_SINCE: ApiVersion = ApiVersion::v1(42);
 
 pub async fn service(
@@ -81,7 +81,7 @@ fn stream(
     query: &Query,
 ) -> ApiResult {
     let Membership::Manager(member, manager) = api.daemon.membership() else {
-        // This node was a manager a moment ago.
+        // The node has just stopped being a manager.
         return Err(ApiError::from(ControlError::Stopped));
     };
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);

@@ -136,7 +136,7 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
         return Err(taken());
     }
     if request.driver.is_empty() {
-        // The Engine's default.
+        // `bridge` is the Engine's default driver.
         request.driver = "bridge".to_string();
     }
     let id = object_id(rand::random());

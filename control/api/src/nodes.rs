@@ -26,8 +26,8 @@ use crate::{Api, labels};
 /// How long a promotion waits for the end of a demotion.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Whether the node is a Raft member, or left without being demoted. False for a promoted node whose manager
-/// has not started yet.
+/// Whether to show the node as a manager. True for a Raft member, and for a manager that left without being
+/// demoted. False for a promoted node whose manager has not started yet.
 pub(super) fn is_manager(node: &Node) -> bool {
     node.raft_id != 0 && (!node.manager_address.is_empty() || node.state() == NodeState::Down)
 }
@@ -38,12 +38,12 @@ fn is_reachable(manager: &Manager, node: &Node) -> bool {
     !node.manager_address.is_empty() && manager.is_reachable(node.raft_id)
 }
 
-/// The kind of client that requests nodes.
+/// The kind of client that lists nodes. It determines which manager statuses the response may contain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ClientKind {
-    /// The `docker` command, which prints any string as a manager's status.
+    /// The `docker` CLI, which can print any string as a manager's status.
     Cli,
-    /// A program, which may know only Swarm's three values.
+    /// Any other API client. It may understand only the three status values that Swarm has.
     Program,
 }
 

@@ -19,8 +19,8 @@ use crate::response::{api_error, bad_request, lookup, require_manager};
 /// Docker's error for the scope `swarm` on a node that is not in a swarm.
 pub(super) const NO_SWARM_MESSAGE: &str = "cannot create a swarm scoped network when swarm is not active";
 
-/// The overlays that this node knows, and their local networks. A manager knows all of the swarm's, a worker
-/// only those it hosts.
+/// Returns the overlays that this node knows, and their local networks. A manager knows all overlays of the
+/// swarm. A worker knows only those that it hosts.
 pub fn known_networks(daemon: &dyn NodeDaemon) -> LocalNetworks {
     let overlays: BTreeMap<String, NetworkAssignment> = match daemon.membership() {
         Membership::Manager(_, manager) => {
@@ -38,8 +38,8 @@ pub fn known_networks(daemon: &dyn NodeDaemon) -> LocalNetworks {
     LocalNetworks::new(daemon.local_network_ids(), overlays)
 }
 
-/// Finds an overlay by a reference that cannot mean an Engine network: its full id, its name, or a prefix of
-/// its local network's id.
+/// Finds an overlay by its full id, its name, or a prefix of its local network's id. None of these can refer
+/// to another network of the Engine.
 pub fn find_overlay<'a>(local_networks: &'a LocalNetworks, reference: &str) -> Option<&'a NetworkAssignment> {
     local_networks
         .find_exact(reference)
@@ -100,8 +100,8 @@ fn is_used(state: &ClusterState, id: &str) -> bool {
             .any(|attachment| attachment.network.network_id == id)
 }
 
-/// The manager that creates a network of the scope `swarm`, or Docker's error on other nodes (moby
-/// daemon/libnetwork/controller.go).
+/// Returns this node's manager, which is needed to create a network of scope `swarm`. On a node without a
+/// manager, returns Docker's error (moby daemon/libnetwork/controller.go).
 pub(super) fn manager_for_scope(api: &Api) -> Result<Arc<Manager>, ApiError> {
     let message = match api.daemon.membership() {
         Membership::Inactive => NO_SWARM_MESSAGE,

@@ -21,7 +21,7 @@ pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: ApiReque
     let port = query.get("port").parse::<u16>();
     let port = port.ok().filter(|port| *port != 0);
     let port = port.ok_or_else(|| bad_request("port must be a number from 1 to 65535"))?;
-    // A manager has already resolved the task.
+    // A manager that forwards the request has already found the task on this node.
     if let Some(Caller::Manager(_)) = call.request.extensions().get() {
         return open_local(api, reference, port, call).await;
     }

@@ -18,7 +18,8 @@ use crate::daemon::ApiError;
 use crate::events::now;
 use crate::response::{ApiResult, api_error, bad_request, full_body, ok, read_skep_json, with_content_type};
 
-/// The max size of an uploaded backup. It exceeds any state that managers can send to each other.
+/// The max size of an uploaded backup. It is larger than the largest snapshot that managers can send to each
+/// other.
 const MAX_BACKUP_SIZE: usize = 2 << 30;
 
 /// Handles a recovery request. `path` is the part after `/skep/`.
@@ -80,8 +81,8 @@ struct ClientKeyBody {
     key: String,
 }
 
-/// Reads a backup key from the request body. `skep migrate undo` supplies its own key, so that reading the
-/// state does not change the swarm.
+/// Reads a backup key from the request body. `skep migrate undo` supplies its own key, so that taking a
+/// backup does not have to create a key in the swarm.
 async fn read_client_key(body: Incoming) -> Result<BackupKey, ApiError> {
     let ClientKeyBody { key } = read_skep_json(body).await?;
     BackupKey::parse(&key).map_err(|error| bad_request(error.to_string()))

@@ -103,7 +103,7 @@ fn remote_container(state: &ClusterState, task: &Task) -> Result<RemoteContainer
         .get(&task.node_id)
         .filter(|_| !container_id.is_empty())
     else {
-        // On "not found", `docker inspect` falls back to showing the task.
+        // Respond with "not found", so that `docker inspect` falls back to showing the task.
         return Err(api_error(
             StatusCode::NOT_FOUND,
             format!("No such container: task {name} has none yet"),

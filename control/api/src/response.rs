@@ -79,7 +79,7 @@ pub fn not_implemented(feature: &str) -> ApiError {
 
 /// Formats an error like Swarm's control API does, because scripts match on the prefix.
 pub fn rpc_error(code: Code, message: &str) -> ApiError {
-    // moby daemon/server/httpstatus/status.go
+    // This mapping is from moby daemon/server/httpstatus/status.go.
     let status = match code {
         Code::Unknown => StatusCode::INTERNAL_SERVER_ERROR,
         Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,

@@ -149,7 +149,7 @@ pub fn is_mutation(method: &Method, target: &str) -> bool {
     affects_swarm && !matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// The endpoints that depend on the swarm, by the segment after `/skep/`.
+/// The `/skep/` endpoints that depend on the swarm. Each is the first path segment after `/skep/`.
 const SWARM_ENDPOINTS: [&str; 17] = [
     "alert",
     "backups",

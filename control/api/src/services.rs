@@ -213,9 +213,10 @@ async fn resolve_spec(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Re
     Ok(spec)
 }
 
-/// Resolves a network of this node's Engine to a swarm id. Services may use only the predefined networks,
-/// which every node has (moby daemon/cluster/networks.go populateNetworkID). Returns `unknown` if the Engine
-/// has no such network either.
+/// Returns the swarm id of a predefined network such as `host`, given its name or id in this node's Engine.
+/// Services may use no other network of the Engine, because only the predefined ones exist on every node
+/// (moby daemon/cluster/networks.go populateNetworkID). Returns the error `unknown` if the Engine has no such
+/// network.
 async fn resolve_predefined_network(
     api: &Api,
     reference: &str,
@@ -244,7 +245,8 @@ fn registry_auth(headers: &HeaderMap) -> Option<String> {
     (!text.is_empty()).then(|| text.to_string())
 }
 
-/// The stored credentials, for an update that supplies none (moby daemon/cluster/services.go UpdateService).
+/// Returns the service's stored registry credentials, for an update that supplies none (moby
+/// daemon/cluster/services.go UpdateService).
 fn stored_auth(service: &Arc<skep_model::Service>, from: &str) -> Result<Option<String>, ApiError> {
     let spec = match from {
         "" | "spec" => &service.spec,

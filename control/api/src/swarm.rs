@@ -62,7 +62,7 @@ struct JoinBody {
 
 fn refuse_if_member(membership: &Membership) -> Result<(), ApiError> {
     match membership {
-        // The daemon decides what may be retried.
+        // For a broken membership, the daemon decides whether the operation may be retried.
         Membership::Inactive | Membership::Broken { .. } => Ok(()),
         _ => Err(unavailable(
             "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.",
@@ -93,7 +93,8 @@ pub async fn init(api: &Api, body: Incoming) -> ApiResult {
     match &membership {
         _ if !body.force_new_cluster => refuse_if_member(&membership)?,
         Membership::Manager(..) | Membership::Inactive | Membership::Broken { .. } => {}
-        // The manager fails to start, for example because its listen address belongs to another host.
+        // Allow this for a manager that fails to start, for example because its listen address belongs to
+        // another host.
         Membership::Pending { error } if !error.is_empty() => {}
         Membership::Worker(_) if api.daemon.has_retained_store() => {}
         _ => drop(require_manager(membership)?),
@@ -277,8 +278,8 @@ pub async fn encryption(api: &Api) -> ApiResult {
     })
 }
 
-/// `POST /skep/swarm/encrypt`: sets the swarm's label, for which the docker CLI has no option. Responds like
-/// `GET`.
+/// `POST /skep/swarm/encrypt`: changes the swarm's encryption setting. It is stored as a swarm label, which
+/// the docker CLI cannot set. Responds like `GET`.
 pub async fn encrypt(api: &Api, body: Incoming) -> ApiResult {
     let body: SetEncryption = read_json(body).await?;
     let value = body.always.then(|| encryption::ALWAYS.to_string());
@@ -318,8 +319,8 @@ pub async fn set_labels(api: &Api, labels: Vec<(&str, Option<String>)>) -> Resul
     Ok(())
 }
 
-/// Creates a new root, cross-signed by the old one so that nodes that trust only the old root accept its
-/// certificates.
+/// Creates a new root certificate. The old root cross-signs it, so that nodes that trust only the old root
+/// accept certificates from the new one.
 fn new_root(cluster: &Cluster) -> Result<RootRotation, ApiError> {
     let failed = |error: AuthorityError| rpc_error(Code::Unknown, &error.to_string());
     let old = Authority {
@@ -358,7 +359,8 @@ pub async fn unlock(api: &Api, body: Incoming) -> ApiResult {
     empty(StatusCode::OK)
 }
 
-/// From moby daemon/cluster/swarm.go. Scripts match on the first words.
+/// Docker's warning for a swarm with two managers (moby daemon/cluster/swarm.go). Scripts match on its first
+/// words.
 const TWO_MANAGERS_WARNING: &str =
     "WARNING: Running Swarm in a two-manager configuration. This configuration provides
          no fault tolerance, and poses a high risk to lose control over the cluster.

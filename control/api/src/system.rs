@@ -33,8 +33,8 @@ async fn refresh(api: &Api) {
     }
 }
 
-/// Responds even while the Engine is down: swarm routes still work then, and clients only negotiate the
-/// version here.
+/// Serves `/_ping`, even while the Engine is down. Clients ping to negotiate the API version, and swarm
+/// requests work without the Engine.
 pub async fn ping(api: &Api, method: &Method) -> ApiResult {
     refresh(api).await;
     let body = if method == Method::HEAD { "" } else { "OK" };
@@ -106,7 +106,7 @@ fn go_arch() -> &'static str {
     }
 }
 
-/// The Engine's response, with Skep's `Swarm` section.
+/// Serves `/info`: the Engine's response, with Skep's `Swarm` section.
 pub async fn info(api: &Api) -> ApiResult {
     let (status, mut info) = api.engine.get("/info").await?;
     if status != StatusCode::OK {

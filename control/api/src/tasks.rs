@@ -45,7 +45,8 @@ pub fn list(api: &Api, query: &Query) -> ApiResult {
     let nodes: Result<Vec<_>, _> = filters.get("node").iter().map(node_id).collect();
     let services = services?;
     let nodes = nodes?;
-    // The docker CLI polls the tasks of one service while it waits for the service.
+    // Use an index if possible, because the docker CLI repeatedly lists a service's tasks while it waits for
+    // that service.
     let candidates: Vec<&Arc<Task>> = match (&services[..], &nodes[..]) {
         ([service], _) => state.tasks.by(By::Service, service).collect(),
         (_, [node]) => state.tasks.by(By::Node, node).collect(),
@@ -71,9 +72,10 @@ pub fn list(api: &Api, query: &Query) -> ApiResult {
 
 /// Whether the task has ended and its service is removed. The leader deletes such a task a moment later.
 ///
-/// Lists by label omit such tasks, because `docker stack rm --detach=false` polls such a list. That command
-/// counts the responses that contain an ended task, and stops when the count equals the length of the list
-/// (docker/cli `waitOnTasks`). After one such response, it can stop too early or never.
+/// Task lists that are filtered by label omit such tasks, to work around `docker stack rm --detach=false`
+/// (docker/cli `waitOnTasks`). That command polls the list, and counts the responses that contain an ended
+/// task. It stops when this count equals the length of the list, so an ended task can make it stop too early
+/// or never.
 fn is_leftover(state: &ClusterState, task: &Task) -> bool {
     has_ended(task) && !state.services.contains_key(&task.service_id)
 }

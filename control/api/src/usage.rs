@@ -62,7 +62,7 @@ async fn fetch_node(api: &Api, node_id: &str) -> Option<NodeUsageStats> {
     let idle = api.usage_cache.take_connection(node_id);
     let is_reused = idle.is_some();
     match fetch_remote(api, node_id, idle).await {
-        // The node may have restarted since the last request.
+        // Retry on a new connection, because the node may have restarted since the cached one was last used.
         Err(_) if is_reused => fetch_remote(api, node_id, None).await,
         reply => reply,
     }

@@ -40,25 +40,25 @@ use crate::response::{ApiResult, BoxError, require_manager};
 use crate::{Api, flows, usage};
 use shared_state::{DashboardState, Sender};
 
-/// Limits change events to ten per second.
+/// The minimum time between two change events, which limits them to ten per second.
 const MIN_CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often load and status are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first snapshot waits for the runtime status.
 const INITIAL_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an event may wait for its reader.
+/// How long sending an event may take before the reader counts as stalled.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The data that is specific to one reader.
+/// The settings of one dashboard client.
 struct Viewer {
-    /// The name of the serving node.
+    /// The name of this node.
     node: String,
     can_change: bool,
 }
 
-/// `?changes=true` means that the viewer may make changes. This is only a hint for the dashboard; requests
-/// are authorized elsewhere.
+/// Serves `GET /skep/watch`. `?changes=true` means that the viewer may make changes. This is only a hint for
+/// the dashboard; requests are authorized elsewhere.
 pub async fn stream(api: &Arc<Api>, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let updates = subscribe(api, &manager);
@@ -99,7 +99,7 @@ async fn run_publisher(api: Arc<Api>, manager: Arc<Manager>, updates: Sender) {
         () = wait_for_no_readers(&api, &updates) => {}
         () = api.shutdown.cancelled() => {}
     }
-    // Remaining readers reconnect, and get a new task.
+    // Any remaining readers will reconnect, which starts a new publisher.
     api.watch.slot().take_if(|sender| Arc::ptr_eq(sender, &updates));
 }
 

@@ -34,8 +34,8 @@ impl Clock {
     }
 }
 
-/// The swarm's time as a manager knows it: the median of the managers' clocks. Between comparisons it
-/// advances with the monotonic clock, so a wrong step of the wall clock has no effect.
+/// The swarm's time as a manager knows it: the median of the managers' clocks. Between two updates of the
+/// median, it advances with the monotonic clock, so a jump of the wall clock has no effect.
 #[derive(Debug)]
 pub struct SwarmClock {
     local: Clock,

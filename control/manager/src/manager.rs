@@ -20,7 +20,7 @@ use crate::raft::propose::{ControlError, Proposer};
 use crate::raft::rollback_detection;
 use crate::rpc::byte_stream::ByteStream;
 
-/// A manager that has just started knows the leader and the reachable members within this time.
+/// How long a manager that has just started may need to learn the leader and the reachable members.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(6);
 
 /// A handle to a running manager.
@@ -29,9 +29,9 @@ pub type Manager = Arc<dyn ManagerApi>;
 /// What a running manager does. Tests of the API implement this trait without Raft.
 #[async_trait]
 pub trait ManagerApi: Send + Sync + 'static {
-    /// The local applied state and its changes. May lag behind the leader's.
+    /// Watches the state that this manager has applied. It may lag behind the leader's.
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
-    /// The leader and its changes. `None` while no leader is reachable.
+    /// Watches the current leader. `None` while no leader is reachable.
     fn leader(&self) -> watch::Receiver<Option<Leader>>;
     /// For each connected node, returns the Raft index up to which it has applied the swarm's state. Empty if
     /// this manager is not the leader.
@@ -43,9 +43,9 @@ pub trait ManagerApi: Send + Sync + 'static {
     async fn propose_as_leader(&self, change: Change) -> Result<Applied, ControlError>;
     /// Waits until the local state holds everything that was committed before the call (Raft ReadIndex).
     async fn barrier(&self) -> Result<(), ControlError>;
-    /// Streams the log of a container on another node, in the Engine's chunks. `query` is for
-    /// `/containers/{id}/logs`. If the stream ends early, the last item is an error. Dropping the receiver
-    /// also stops it on the node.
+    /// Streams the log of a container on another node, as the Engine sends it. `query` is the query string
+    /// for `/containers/{id}/logs`. If the stream ends early, the last item is an error. Dropping the
+    /// receiver also stops the stream on the node.
     async fn node_log(&self, node_id: &str, container_id: &str, query: &str) -> Result<NodeLog, LogError>;
     /// Opens a reverse tunnel to another node's API, for requests about one container, or about the node
     /// itself if `container_id` is empty. `uid` is the requesting user's, if known. Returns `None` if the

@@ -24,7 +24,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Fallible<T> {
-    // This variant comes first, because a `T` with defaults would match any object.
+    // This variant must come first. serde tries the variants in order, and a `T` with defaults would match
+    // any object.
     Err(Failure),
     Ok(T),
 }
@@ -43,8 +44,10 @@ impl<T> Fallible<T> {
         })
     }
 
+    /// Converts the response to a `Result`.
+    ///
     /// # Errors
-    /// The response reports a failure.
+    /// Fails if the response reports a failure.
     pub fn into_result(self) -> Result<T, Failure> {
         match self {
             Self::Ok(response) => Ok(response),

@@ -72,7 +72,8 @@ pub struct SwarmAssignment {
     /// All managers as of the Raft index of these assignments. The node accepts no other node as a manager.
     #[prost(message, repeated, tag = "11")]
     pub manager_ids: Vec<ManagerId>,
-    /// The swarm's generation as of the Raft index of these assignments.
+    /// The swarm's generation as of the Raft index of these assignments. `--force-new-cluster` starts a new
+    /// generation.
     #[prost(uint64, tag = "12")]
     pub generation: u64,
     /// How far this node's clock is ahead of most other clocks, in seconds. See `Node`.
@@ -116,8 +117,8 @@ pub struct PeerAssignment {
     pub underlay: String,
     #[prost(string, tag = "4")]
     pub hostname: String,
-    /// False while the managers consider the node down. The node's tasks are then left out of all datapath
-    /// tables.
+    /// Whether the node is ready. False while the managers consider it down; its tasks are then left out of
+    /// all eBPF tables.
     #[prost(bool, tag = "5")]
     pub ready: bool,
     /// See [`NodeDescription::mtu`].
@@ -217,8 +218,8 @@ pub struct FloatingIpAssignment {
     /// Whether the address is reserved for the services that request it by label.
     #[prost(bool, tag = "8")]
     pub dedicated: bool,
-    /// The reports of the owners that have an ingress hook, by node index. Empty if ARP alone moves the
-    /// address.
+    /// The address's state at the cloud provider, as reported by each owner that has an ingress hook. Keyed
+    /// by node index. Empty if ARP alone moves the address.
     #[prost(btree_map = "uint32, message", tag = "9")]
     pub provider: BTreeMap<u32, ProviderStatus>,
 }
@@ -232,7 +233,7 @@ pub struct PublishedTask {
     pub addresses: Vec<Address>,
     #[prost(uint32, tag = "3")]
     pub node_index: u32,
-    /// A draining task keeps its existing connections, but gets no new ones.
+    /// Whether the task is draining: it keeps its existing connections, but gets no new ones.
     #[prost(bool, tag = "4")]
     pub draining: bool,
 }
@@ -280,7 +281,7 @@ impl NetworkAssignment {
             network_id: network.id.clone(),
             name: spec.name.clone(),
             vni: network.vni,
-            // A node-local network has no allocated subnets, only those that the user asked for.
+            // The swarm allocates no subnets for a node-local network, so use those that the user asked for.
             ipam: match is_node_local {
                 true => spec.subnets().to_vec(),
                 false => network.ipam.clone(),
@@ -345,10 +346,12 @@ pub struct EndpointAssignment {
     /// Names of the container itself (container name, short id, host name, an attachment's aliases).
     #[prost(string, repeated, tag = "6")]
     pub names: Vec<String>,
-    /// A draining endpoint stays reachable at its address, but is removed from virtual IPs and DNS.
+    /// Whether the endpoint is draining: it stays reachable at its address, but is removed from virtual IPs
+    /// and DNS.
     #[prost(bool, tag = "7")]
     pub draining: bool,
-    /// The task is starting and may not listen yet. Its names resolve although `draining` is set.
+    /// Whether the task's names resolve in DNS although `draining` is set. This is for a task that is
+    /// starting and may not listen yet.
     #[prost(bool, tag = "8")]
     pub resolves_early: bool,
     /// The networks for which the container acts as a router (`skep.network.sources`).
@@ -377,8 +380,8 @@ pub struct TaskAssignment {
     /// The task's state as the managers know it. The node never reports an earlier state.
     #[prost(enumeration = "TaskState", tag = "9")]
     pub observed_state: i32,
-    /// Whether every reachable node has removed the task from its tables, so that the stop signal may be
-    /// sent.
+    /// Whether the stop signal may be sent. Set once every reachable node has removed the task from its
+    /// network tables.
     #[prost(bool, tag = "10")]
     pub released: bool,
     /// The node's host name, for templates.
@@ -388,7 +391,7 @@ pub struct TaskAssignment {
     /// was removed.
     #[prost(int64, tag = "12")]
     pub drain: Nanos,
-    /// The task counts as running only once it listens on a port. See `runs_when_listening` in
+    /// Whether the task counts as running only once it listens on a port. See `runs_when_listening` in
     /// `control/orchestrator/src/rollout.rs`.
     #[prost(bool, tag = "13")]
     pub runs_when_listening: bool,
@@ -411,7 +414,8 @@ pub struct AttachmentAssignment {
     pub network: NetworkAttachment,
     #[prost(string, tag = "3")]
     pub container_id: String,
-    /// Maps each alias of `--link NAME:ALIAS` to its name. Only this container resolves the aliases.
+    /// The container's links (`--link NAME:ALIAS`), as a map from ALIAS to NAME. Only this container resolves
+    /// the aliases.
     #[prost(btree_map = "string, string", tag = "4")]
     pub links: BTreeMap<String, String>,
     /// See [`Attachment::stopped`].
@@ -426,7 +430,7 @@ pub struct GatewayAssignment {
     pub service_id: String,
     #[prost(btree_map = "string, string", tag = "2")]
     pub labels: Labels,
-    /// The resolved host names of the gateway's labels. See [`ExposedServiceAssignment::hosts`].
+    /// What each host name in the gateway's labels resolves to. See [`ExposedServiceAssignment::hosts`].
     #[prost(btree_map = "string, message", tag = "3")]
     pub hosts: BTreeMap<String, HostResolution>,
 }
@@ -448,16 +452,17 @@ pub struct ExposedServiceAssignment {
     /// The name of the service's stack. Empty if the service is not part of a stack.
     #[prost(string, tag = "5")]
     pub stack: String,
-    /// The resolved host names of the labels, keyed by lower-case name. Names outside the swarm are omitted.
+    /// What each host name in the labels resolves to, keyed by the lower-case name. Names outside the swarm
+    /// are omitted.
     #[prost(btree_map = "string, message", tag = "6")]
     pub hosts: BTreeMap<String, HostResolution>,
     /// How to reach the tasks, if the service is on the network `host`.
     #[prost(message, optional, tag = "7")]
     pub on_host: Option<HostNetworkBackends>,
-    /// The middlewares in the labels that must not resolve to another stack.
+    /// The middleware names in `labels` that the gateway must not look up in other stacks.
     #[prost(string, repeated, tag = "8")]
     pub bound_middlewares: Vec<String>,
-    /// The load balancers in the labels that must not resolve to another stack.
+    /// The load balancer names in `labels` that the gateway must not look up in other stacks.
     #[prost(string, repeated, tag = "9")]
     pub bound_load_balancers: Vec<String>,
 }
@@ -546,7 +551,8 @@ pub struct ZoneAssignment {
     pub name: String,
 }
 
-/// The service data that DNS zones need in addition to its [`PublishedServiceAssignment`].
+/// What a node needs to serve a service's records in the DNS zones, in addition to the service's
+/// [`PublishedServiceAssignment`].
 #[derive(Clone, PartialEq, Message)]
 pub struct ServiceDnsAssignment {
     #[prost(string, tag = "1")]

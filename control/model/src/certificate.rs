@@ -10,7 +10,8 @@ pub struct Subject {
     pub cluster_id: String,
     /// The node's Raft id, or 0 for a worker.
     pub raft_id: u64,
-    /// A log position at which the swarm's state contained this node with this Raft id.
+    /// The log position of the state that the certificate was issued from. That state contained this node
+    /// with this Raft id.
     pub since: LogPosition,
 }
 

@@ -10,7 +10,8 @@ use crate::container::Driver;
 use crate::json::{Labels, is_empty};
 use crate::time::{Nanos, SECOND};
 
-/// A field that is absent or 0 takes Swarm's default value ([`ClusterSpec::with_defaults`]).
+/// The swarm's settings. A field that is absent or 0 takes Swarm's default value
+/// ([`ClusterSpec::with_defaults`]).
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ClusterSpec {

@@ -151,13 +151,14 @@ pub enum Change {
     ImportVolumes(ImportVolumes),
 }
 
-/// The first command of a swarm. Creates the swarm's record, the first node and the ingress network.
+/// The first command in a swarm's Raft log. Creates the swarm's record, the first node and the ingress
+/// network.
 #[derive(Clone, PartialEq, Message)]
 pub struct InitCluster {
-    /// `apply` fills in `meta`.
+    /// The swarm's record. `apply` fills in `meta`.
     #[prost(message, required, tag = "1")]
     pub cluster: Cluster,
-    /// `apply` fills in `meta`, `index` and `raft_id`.
+    /// The first node. `apply` fills in `meta`, `index` and `raft_id`.
     #[prost(message, required, tag = "2")]
     pub node: Node,
     #[prost(string, tag = "3")]
@@ -169,8 +170,8 @@ pub struct InitCluster {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct UpdateCluster {
-    /// The version that the client read. 0 makes the update unconditional, which only internal writers may
-    /// do.
+    /// The version of the swarm's record that the client read. 0 skips the version check, which only Skep
+    /// itself may do.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(message, optional, tag = "2")]
@@ -201,7 +202,8 @@ pub struct ForceNewCluster {
     /// entries that this manager lacks.
     #[prost(bytes = "vec", tag = "3")]
     pub commit_proof_key: Vec<u8>,
-    /// The generation of a swarm that continued without this manager. The new generation is higher.
+    /// The new generation must be higher than this one. It is set if the swarm had already continued without
+    /// this manager, and is that swarm's generation.
     #[prost(uint64, tag = "4")]
     pub after_generation: u64,
 }
@@ -219,10 +221,10 @@ pub struct FinishRootRotation {
     pub manager_token: String,
 }
 
-/// Adds a node. The allocated numbers are returned in [`Applied::node_index`] and [`Applied::raft_id`].
+/// Adds a node. Its node index and Raft id are returned in [`Applied::node_index`] and [`Applied::raft_id`].
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateNode {
-    /// `apply` fills in `meta`, `index` and, for a manager, `raft_id`.
+    /// The new node. `apply` fills in `meta`, `index` and, for a manager, `raft_id`.
     #[prost(message, required, tag = "1")]
     pub node: Node,
 }
@@ -237,8 +239,8 @@ pub struct UpdateNode {
     pub spec: NodeSpec,
 }
 
-/// Facts that the leader observed or the node reported. Absent fields stay unchanged. The node's version
-/// increases only if a fact changes.
+/// Updates a node with what the leader observed or the node reported. Absent fields stay unchanged. The
+/// node's version increases only if a value changes.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportNode {
     #[prost(string, tag = "1")]
@@ -314,10 +316,12 @@ pub struct CreateService {
 /// or run a finished job again.
 #[derive(Clone, PartialEq, Message)]
 pub struct ImportService {
-    /// `apply` reads the id, both specs, the published ports, the creation time and `import`.
+    /// The service to import. `apply` uses only its id, current and previous spec, published ports, creation
+    /// time and `import`.
     #[prost(message, required, tag = "1")]
     pub service: Service,
-    /// The tasks that have ended, and their replacements, which wait for the nodes that hold their data.
+    /// The service's ended tasks, and the tasks that replace them. A replacement waits for the node that
+    /// holds its data.
     #[prost(message, repeated, tag = "2")]
     pub tasks: Vec<Task>,
 }
@@ -330,7 +334,7 @@ pub struct UpdateService {
     pub version: u64,
     #[prost(message, required, tag = "3")]
     pub spec: ServiceSpec,
-    /// If set, `spec` is ignored, and the current and previous specs are swapped.
+    /// Whether to roll back. If set, `spec` is ignored, and the current and previous specs are swapped.
     #[prost(bool, tag = "4")]
     pub rollback: bool,
 }
@@ -355,8 +359,8 @@ pub struct RemoveNetwork {
     pub id: String,
 }
 
-/// The steps that the leader has planned. A step whose precondition no longer holds is skipped, and the next
-/// round plans again.
+/// The steps that the leader has planned. A step whose precondition no longer holds is skipped, and the
+/// leader then plans again.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanTasks {
     #[prost(message, repeated, tag = "1")]
@@ -401,7 +405,8 @@ pub enum TaskAction {
     Run(RunService),
     #[prost(message, tag = "20")]
     Move(AdvanceMove),
-    /// Issues a new generation for the volume with this id, because its data has vanished.
+    /// Recovers the volume with this id, whose data has vanished. Increases the volume's generation, the
+    /// counter that says which data is valid.
     #[prost(string, tag = "21")]
     RecoverVolume(String),
 }
@@ -431,8 +436,8 @@ pub struct CreateTask {
     /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
     #[prost(bool, tag = "9")]
     pub is_rebalance: bool,
-    /// The run that the task belongs to, for a service with concurrent runs. If absent, the task belongs to
-    /// the newest run.
+    /// The job run that the task belongs to, for a service that allows concurrent runs. If absent, the task
+    /// belongs to the newest run.
     #[prost(uint64, optional, tag = "10")]
     pub job_iteration: Option<u64>,
 }
@@ -481,7 +486,8 @@ pub struct SetUpdateStatus {
     pub service_id: String,
     #[prost(message, optional, tag = "2")]
     pub status: Option<UpdateStatus>,
-    /// The step is skipped unless the service has this version. 0 matches any version.
+    /// The service version that this step was planned for. The step is skipped if the version has changed. 0
+    /// matches any version.
     #[prost(uint64, tag = "3")]
     pub version: u64,
     /// The number of slots to replace. Set only when an update begins.
@@ -528,7 +534,8 @@ pub struct CreateAttachment {
     /// The requested IPv6 address (`docker run --ip6`), or empty.
     #[prost(string, tag = "6")]
     pub address_v6: String,
-    /// Maps each alias of `--link NAME:ALIAS` to its name. Only this container resolves the aliases.
+    /// The container's links (`--link NAME:ALIAS`), as a map from ALIAS to NAME. Only this container resolves
+    /// the aliases.
     #[prost(btree_map = "string, string", tag = "7")]
     pub links: BTreeMap<String, String>,
     /// The container's label `skep.network.sources`.

@@ -10,7 +10,7 @@ use crate::json::{AsString, Labels, StringEnum, base64, is_empty};
 use crate::secret_config::{PayloadReference, configs, secrets};
 use crate::time::Nanos;
 
-/// Mirrors moby api/types/swarm/container.go.
+/// The container options of a service. Mirrors moby api/types/swarm/container.go.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ContainerSpec {
@@ -82,7 +82,7 @@ pub struct ContainerSpec {
     #[prost(message, repeated, tag = "22")]
     #[serde(with = "configs", skip_serializing_if = "is_empty")]
     pub configs: Vec<PayloadReference>,
-    /// The isolation mode is always `default`, because the other values are for Windows containers.
+    /// The isolation mode. It is always `default`, because the other values are for Windows containers.
     #[prost(string, tag = "23")]
     #[serde(skip_serializing_if = "is_empty")]
     pub isolation: String,
@@ -112,8 +112,8 @@ pub struct ContainerSpec {
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Privileges {
-    /// This option is for Windows containers, so it is always absent. The API returns it as `null`, as Swarm
-    /// does.
+    /// The credential spec of a Windows container, and therefore always absent. The API returns it as `null`,
+    /// as Swarm does.
     #[prost(message, optional, tag = "1")]
     pub credential_spec: Option<CredentialSpec>,
     #[prost(message, optional, tag = "2")]
@@ -220,7 +220,7 @@ pub struct DnsConfig {
     pub options: Vec<String>,
 }
 
-/// Mirrors moby api/types/mount/mount.go.
+/// A mount in a task's container. Mirrors moby api/types/mount/mount.go.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Mount {

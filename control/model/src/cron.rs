@@ -10,8 +10,8 @@ use crate::time::Timestamp;
 /// The cron state of a service. Only services with a schedule have one.
 #[derive(Clone, PartialEq, Message)]
 pub struct CronStatus {
-    /// The latest scheduled time that was handled. Neither this time nor an earlier one is ever handled
-    /// again. Initially, this is the time at which the schedule took effect.
+    /// The latest scheduled time that was handled, whether or not a run started. Only later times are still
+    /// handled. Initially, this is the time at which the schedule took effect.
     #[prost(int64, tag = "1")]
     pub last_handled: Timestamp,
     /// The recent runs, oldest first.
@@ -26,13 +26,14 @@ impl CronStatus {
     }
 }
 
-/// A run, or a series of scheduled times without a run.
+/// An entry in the run history: one run, or a series of scheduled times at which no run started.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Run {
     /// The scheduled time. For a manually started run, this is the time of the request.
     #[prost(int64, tag = "1")]
     pub tick: Timestamp,
-    /// For a series of scheduled times without a run, the first of these times. `tick` is the last.
+    /// If this entry is a series of scheduled times without a run, the first of these times. `tick` is the
+    /// last.
     #[prost(int64, tag = "2")]
     pub first_tick: Timestamp,
     #[prost(bool, tag = "3")]
@@ -94,7 +95,7 @@ pub struct RunService {
     /// For a series of scheduled times without a run, the first of these times.
     #[prost(int64, tag = "4")]
     pub first_tick: Timestamp,
-    /// The iteration of the run that ended.
+    /// The `job_iteration` that identifies the run that ended.
     #[prost(uint64, tag = "5")]
     pub iteration: u64,
     #[prost(string, tag = "6")]

@@ -19,7 +19,7 @@ pub struct DesiredState {
     /// This node's id; empty while it is in no swarm.
     pub node_id: String,
     pub assignments: Arc<Assignments>,
-    /// Raft index of the set; 0 before the first set.
+    /// The Raft index of the assignments, or 0 if none have arrived yet.
     pub index: u64,
     /// Whether a COMPLETE set has arrived in this session. Until then, the node deletes nothing just because
     /// it is missing from `assignments`.
@@ -67,7 +67,7 @@ impl DesiredState {
         self.assignments.tasks.get(id)
     }
 
-    /// The managers that this set lists. Returns `None` if the set has no such list yet.
+    /// Returns the managers listed in the assignments, or `None` if there is no such list yet.
     pub fn managers(&self) -> Option<Managers> {
         let swarm = self
             .assignments
@@ -95,14 +95,15 @@ impl DesiredState {
             .map(|peer| peer.underlay.as_str())
     }
 
-    /// Changes this node's address in the set, without waiting for the managers to confirm it.
+    /// Changes this node's own address in the assignments, without waiting for the managers to confirm it.
     pub fn set_own_address(&mut self, address: String) {
         if let Some(local_peer) = Arc::make_mut(&mut self.assignments).peers.get_mut(&self.node_id) {
             local_peer.underlay = address;
         }
     }
 
-    /// Whether the managers have confirmed this node's session.
+    /// Whether this session has delivered a complete set of assignments, in which the managers list this node
+    /// as ready.
     pub fn is_ready(&self) -> bool {
         let local_peer = self.assignments.peers.get(&self.node_id);
         self.complete && local_peer.is_some_and(|local_peer| local_peer.ready)

@@ -13,10 +13,10 @@ const GO_UNITS: &[(&str, f64)] = &[
     ("m", 60e9),
     ("h", 3600e9),
 ];
-/// Skep's commands and labels also accept these units. A day has 24 hours.
+/// The units that Skep's commands and labels accept in addition to Go's. A day has 24 hours.
 const EXTRA_UNITS: &[(&str, f64)] = &[("min", 60e9), ("d", 86_400e9)];
 
-/// Returns `None` if the text is not a duration or is negative.
+/// Parses a duration. Returns `None` if the text is not a duration or is negative.
 pub fn parse(text: &str) -> Option<Nanos> {
     parse_with(text, EXTRA_UNITS)
 }

@@ -1,8 +1,8 @@
 //! The stored settings of a floating IP. They include the interface, the constraints, and the nodes that may
 //! hold the address or grant its lease. `control/orchestrator/src/plan/floating_ip.rs` chooses these nodes.
 //!
-//! A floating IP outlives the node that holds it. The active node is not stored: the nodes agree on it among
-//! themselves.
+//! A floating IP outlives the node that holds it. The current holder is not stored, because the nodes agree
+//! on it among themselves.
 
 use prost::Message;
 
@@ -62,8 +62,8 @@ pub struct RemoveFloatingIp {
     pub id: String,
 }
 
-/// The rankings that the leader has planned. A ranking whose precondition no longer holds is skipped, and the
-/// next round plans again.
+/// Sets the owners and observers of floating IPs, as the leader has planned them. An entry whose precondition
+/// no longer holds is skipped, and the leader then plans again.
 #[derive(Clone, PartialEq, Message)]
 pub struct RankFloatingIps {
     #[prost(message, repeated, tag = "1")]
@@ -74,7 +74,7 @@ pub struct RankFloatingIps {
 pub struct IngressRank {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The address's epoch when the ranking was planned.
+    /// The floating IP's epoch when this entry was planned.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
     #[prost(uint32, repeated, tag = "3")]

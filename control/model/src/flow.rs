@@ -22,8 +22,8 @@ pub struct Flow {
     pub network: String,
     /// The drop reason, as `skep net drops` shows it. Empty if the packets were not dropped.
     pub dropped: String,
-    /// Whether nothing listens on the port of `to`. The counted packets are then the replies with which `to`
-    /// refused the connection.
+    /// Whether the connection was refused because nothing listens on the port of `to`. The counted packets
+    /// are then the refusals that `to` sent.
     pub refused: bool,
     /// The number of packets, estimated from samples.
     pub packets: u64,

@@ -10,7 +10,8 @@ pub struct ServiceImport {
     /// The tasks that must start on the node where they ran in Docker Swarm.
     #[prost(message, repeated, tag = "1")]
     pub pins: Vec<ImportPin>,
-    /// The end of the service's start-up period. 0 until its first task is assigned.
+    /// The end of the start-up period, during which a task may fail because other imported services are still
+    /// starting. 0 until the service's first task is assigned.
     #[prost(int64, tag = "2")]
     pub startup_until: Timestamp,
 }

@@ -11,7 +11,8 @@ pub const ALL_VOLUMES: &str = "*";
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
-    /// The volumes that exist, or that could not be created.
+    /// The requested volumes, by name. A missing volume is listed only if it could not be created on this
+    /// node.
     pub volumes: BTreeMap<String, InventoryVolume>,
     /// For each volume, the id of the file system that holds it or would hold it.
     pub disks: BTreeMap<String, u64>,
@@ -26,7 +27,7 @@ pub struct InventoryVolume {
     pub bytes: Option<u64>,
     /// Whether the volume has no data on this node.
     pub is_empty: bool,
-    /// Whether the volume holds data that a move has retained.
+    /// Whether the volume holds old data that a move has kept.
     pub is_retained: bool,
     /// Why a move can neither read nor replace the volume. Messages print this text after the volume's name.
     pub failed_precondition: Option<String>,

@@ -48,7 +48,7 @@ pub trait StringEnum: Copy + Default + PartialEq + Into<i32> + TryFrom<i32> + 's
     }
 }
 
-/// Serializes an enum that prost stores as a number as a string. Use it with
+/// Serializes a prost enum field as a string instead of a number. Use it with
 /// `#[serde(with = "AsString::<T>")]`.
 pub struct AsString<W>(PhantomData<W>);
 
@@ -72,7 +72,7 @@ pub mod base64 {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    /// Skips line breaks, as Go's decoder does.
+    /// Decodes base64. Skips line breaks, as Go's decoder does.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
         let text = String::deserialize(deserializer)?;
         let text: String = text.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();

@@ -50,7 +50,8 @@ pub struct NetworkSpec {
     pub ingress: bool,
     #[prost(bool, tag = "11")]
     pub config_only: bool,
-    /// The network on each node that holds this network's settings (`--config-from`).
+    /// The config-only network, present on each node, from which this network takes its settings
+    /// (`--config-from`).
     #[prost(message, required, tag = "12")]
     pub config_from: ConfigFrom,
 }
@@ -58,7 +59,7 @@ pub struct NetworkSpec {
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ConfigFrom {
-    /// The name of the configuration network. Empty if there is none.
+    /// The name of the config-only network. Empty if there is none.
     #[prost(string, tag = "1")]
     pub network: String,
 }

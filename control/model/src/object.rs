@@ -20,8 +20,8 @@ use crate::shared::Shared;
 use crate::time::Timestamp;
 use crate::update::UpdateProgress;
 
-/// The version and times of a record. The version is the Raft index of the last write. The times come from
-/// commands.
+/// The version and timestamps of a stored record. The version is the Raft index of the last write. The
+/// timestamps come from the Raft commands that wrote the record.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Meta {
     #[prost(uint64, tag = "1")]
@@ -47,7 +47,8 @@ pub struct Cluster {
     /// Prefix length of a subnet taken from a pool; 24 by default.
     #[prost(uint32, tag = "5")]
     pub subnet_size: u32,
-    /// Whether the API shows the pools, even if they are the default.
+    /// Whether the API shows `default_address_pools`. If this flag is set, the pools are shown even if they
+    /// are the default.
     #[prost(bool, tag = "6")]
     pub default_address_pools_set: bool,
     /// UDP port of VXLAN; 4789 by default.
@@ -56,17 +57,18 @@ pub struct Cluster {
     /// PEM of the root certificate.
     #[prost(string, tag = "8")]
     pub root_ca_cert: String,
-    /// The root's private key in PEM form. Records are encrypted at rest.
+    /// The private key of the root certificate, in PEM form. Records are encrypted at rest.
     #[prost(string, tag = "9")]
     pub root_ca_key: String,
     #[prost(string, tag = "10")]
     pub worker_token: String,
     #[prost(string, tag = "11")]
     pub manager_token: String,
-    /// The key that nodes sign their probes with; 32 bytes.
+    /// The 32-byte key with which nodes sign their liveness probes.
     #[prost(bytes = "vec", tag = "12")]
     pub probe_key: Vec<u8>,
-    /// The rendezvous hashing seed for the rows of newly created services.
+    /// The seed for the rendezvous hashing that balances the routing mesh's connections over tasks. Each new
+    /// service copies this seed.
     #[prost(uint64, tag = "13")]
     pub mesh_seed: u64,
     /// The unlock key (`SWMKEY-1-...`) if autolock is on. Empty otherwise.
@@ -88,11 +90,12 @@ pub struct Cluster {
     /// The details of the restore, if the swarm was restored from one manager's data.
     #[prost(message, optional, tag = "19")]
     pub restored: Option<RestoreInfo>,
-    /// A counter that increases whenever a manager continues without the other managers. See
-    /// [`super::trust::LogPosition`].
+    /// The swarm's generation: a counter that increases whenever one manager continues without the other
+    /// managers (`--force-new-cluster`). See [`super::trust::LogPosition`].
     #[prost(uint64, tag = "20")]
     pub generation: u64,
-    /// The tokens of `skep swarm token`, in addition to `worker_token` and `manager_token`.
+    /// The join tokens that were created with `skep swarm token`. They are valid in addition to
+    /// `worker_token` and `manager_token`.
     #[prost(message, repeated, tag = "21")]
     pub join_tokens: Vec<JoinToken>,
     /// The state of the probe key rotation, while one is in progress.
@@ -116,8 +119,8 @@ pub struct RestoreInfo {
     pub last_change_at: Timestamp,
 }
 
-/// The new root, which replaces the old root once it has signed every node's certificate (swarmkit
-/// api/types.proto RootRotation).
+/// A root certificate rotation in progress. The new root replaces the old root once it has signed every
+/// node's certificate (swarmkit api/types.proto RootRotation).
 #[derive(Clone, PartialEq, Message)]
 pub struct RootRotation {
     /// The new root certificate in PEM form.
@@ -152,7 +155,7 @@ pub struct Node {
     /// The address at which other nodes and clients reach the node; never 0.0.0.0.
     #[prost(string, tag = "7")]
     pub address: String,
-    /// Underlay address of the data path.
+    /// The node's address on the underlay network, to which other nodes send overlay traffic.
     #[prost(string, tag = "8")]
     pub data_path_address: String,
     #[prost(message, optional, tag = "9")]
@@ -243,8 +246,8 @@ pub struct NodeDescription {
     /// The Engine's plugins as `Type/Name` pairs, such as `Network/bridge`.
     #[prost(string, repeated, tag = "7")]
     pub plugins: Vec<String>,
-    /// Whether packets with another node's source address arrive at this node. Mode `dsr` of published ports
-    /// needs that.
+    /// Whether this node receives packets that were sent with another node's source address. Published ports
+    /// need that for direct server return (mode `dsr`).
     #[prost(enumeration = "Dsr", tag = "8")]
     pub dsr: i32,
     /// A user-facing description of the `dsr` test's result. Empty until there is a result.
@@ -264,7 +267,8 @@ pub struct NodeDescription {
     /// avoid these networks.
     #[prost(string, repeated, tag = "13")]
     pub local_networks: Vec<String>,
-    /// The state of the node's floating IPs at the cloud provider. Absent if the node has no ingress hook.
+    /// The state of the node's floating IPs at the cloud provider. Absent if the node has no ingress hook to
+    /// move them there.
     #[prost(message, optional, tag = "14")]
     pub provider: Option<ProviderReport>,
     /// The address of the node's interface if its data path address is behind one-to-one NAT. Empty
@@ -292,7 +296,7 @@ pub struct TunnelKey {
 pub enum Dsr {
     Unknown = 0,
     Works = 1,
-    /// The network drops such packets.
+    /// The network drops packets that are sent with another node's source address.
     Dropped = 2,
 }
 
@@ -306,14 +310,15 @@ pub struct Service {
     pub spec: ServiceSpec,
     #[prost(message, optional, tag = "4")]
     pub previous_spec: Option<ServiceSpec>,
-    /// The allocated ports. Where the spec has the published port 0, this list has the chosen port.
+    /// The service's allocated ports. If the spec leaves a published port at 0, this list has the number that
+    /// was chosen for it.
     #[prost(message, repeated, tag = "5")]
     pub ports: Vec<PortConfig>,
-    /// In VIP mode, one address for each network and address family. The ingress network counts if the mesh
-    /// publishes a port.
+    /// The service's virtual IPs: in VIP mode, one for each network and address family. That includes the
+    /// ingress network if the service publishes a port through the routing mesh.
     #[prost(message, repeated, tag = "6")]
     pub vips: Vec<VirtualIp>,
-    /// The parameters for computing the load-balancing rows of the published ports. They never change after
+    /// The parameters for computing the load-balancing table of the published ports. They never change after
     /// the service is created.
     #[prost(message, required, tag = "7")]
     pub rows: RowsSpec,
@@ -334,8 +339,8 @@ pub struct Service {
     /// The cron state, while the service has a schedule. Such a service also has a `job`, whatever its mode.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
-    /// The names in the service's route labels that have resolved inside its stack. See
-    /// `control/orchestrator/src/gateway/bindings.rs`.
+    /// The names in the service's route labels that are bound to its own stack, because they have resolved
+    /// there. See `control/orchestrator/src/gateway/bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
     /// The import state, if the service was imported from Docker Swarm.
@@ -343,7 +348,7 @@ pub struct Service {
     pub import: Option<crate::import::ServiceImport>,
 }
 
-/// A name that a route label refers to.
+/// The name of a host, middleware or load balancer that a service's HTTP route labels refer to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct RouteName {
     #[prost(enumeration = "RouteNameKind", tag = "1")]
@@ -363,7 +368,7 @@ pub enum RouteNameKind {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct UpdateStatus {
-    /// One of `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` and
+    /// The state of the update: `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` or
     /// `rollback_completed`.
     #[prost(string, tag = "1")]
     pub state: String,
@@ -424,11 +429,11 @@ pub struct Task {
     pub spec: Shared<TaskSpec>,
     #[prost(uint64, tag = "8")]
     pub spec_version: u64,
-    /// Only managers write the desired state.
+    /// The state that the task should reach. Only managers write this field.
     #[prost(enumeration = "TaskState", tag = "9")]
     pub desired_state: i32,
-    /// The observed status, which the node writes once the task is assigned to it. The state only moves
-    /// forward.
+    /// The task's observed status. Once the task is assigned, its node writes this field. The state only
+    /// moves forward.
     #[prost(message, required, tag = "10")]
     pub status: TaskStatus,
     #[prost(message, repeated, tag = "11")]
@@ -436,16 +441,16 @@ pub struct Task {
     /// The ports of the service's endpoint when the task was created.
     #[prost(message, repeated, tag = "12")]
     pub ports: Vec<PortConfig>,
-    /// The Raft index at which the task was removed from the datapath tables, because its desired state went
-    /// above RUNNING. 0 until then.
+    /// The Raft index at which the task was withdrawn from DNS and load balancing, because it was asked to
+    /// stop (its desired state went above RUNNING). 0 until then.
     #[prost(uint64, tag = "13")]
     pub withdrawn_at: u64,
     /// The service's endpoint mode and ports when the task was created. If the service's values change, the
     /// task is dirty and must be replaced.
     #[prost(message, optional, tag = "14")]
     pub endpoint: Option<EndpointSpec>,
-    /// The earliest time of a delayed restart, at which the desired state changes from READY to RUNNING. 0 if
-    /// there is no delay.
+    /// For a delayed restart, the earliest time at which the desired state may change from READY to RUNNING.
+    /// 0 if there is no delay.
     #[prost(int64, tag = "15")]
     pub start_not_before: Timestamp,
     /// The [`UpdateProgress::number`] of the update that watches this task for failure. 0 if no update does.
@@ -462,11 +467,12 @@ pub struct Task {
     /// When the managers decided that the task should stop; 0 until then.
     #[prost(int64, tag = "19")]
     pub stop_requested_at: Timestamp,
-    /// The iteration of the job that the task belongs to. Such a task has the desired state COMPLETE instead
+    /// For a task of a job, the number of the job's run. Such a task has the desired state COMPLETE instead
     /// of RUNNING.
     #[prost(uint64, optional, tag = "20")]
     pub job_iteration: Option<u64>,
-    /// The task was created for the node `node_id`, cannot run elsewhere, and has no slot.
+    /// Whether the task was created for the node `node_id`. Such a task cannot run elsewhere, and has no
+    /// slot.
     #[prost(bool, tag = "21")]
     pub preassigned: bool,
     /// The node's generic resources that the scheduler assigned to the task.
@@ -476,7 +482,8 @@ pub struct Task {
     /// or once its node reports that the task has ended.
     #[prost(int32, tag = "23")]
     pub evicted_from: i32,
-    /// The node that has the data of the slot's local volumes; empty if there are none.
+    /// The id of the node that stores the local volumes of the task's slot. Empty if there are no such
+    /// volumes.
     #[prost(string, tag = "24")]
     pub volume_node: String,
     /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
@@ -492,14 +499,14 @@ pub struct Task {
     /// Whether the task's data was moved from the node where the task ran to `volume_node`.
     #[prost(bool, tag = "40")]
     pub is_data_moved: bool,
-    /// Whether the node found that the task's volumes store their data elsewhere, although they look local in
-    /// the spec.
+    /// Whether the task's volumes store their data outside the node (on NFS, for example), although they look
+    /// local in the spec. The task's node reports this.
     #[prost(bool, tag = "41")]
     pub is_data_elsewhere: bool,
 }
 
-/// Mirrors `TaskState` in swarmkit api/types.proto. The gaps in the numbering allow new states. An observed
-/// state only ever increases.
+/// The lifecycle state of a task. Mirrors `TaskState` in swarmkit api/types.proto. The gaps in the numbering
+/// allow new states. An observed state only ever increases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum TaskState {
@@ -554,15 +561,15 @@ pub struct TaskStatus {
     /// The host-mode ports that were actually bound.
     #[prost(message, repeated, tag = "6")]
     pub ports: Vec<PortConfig>,
-    /// The task runs, but its health check has failed. The task is being stopped, and gets no new
-    /// connections.
+    /// Whether the task still runs although its health check has failed. Such a task is being stopped, and
+    /// gets no new connections.
     #[prost(bool, tag = "7")]
     pub unhealthy: bool,
     /// See [`Task::is_data_elsewhere`]. This field is set only in a node's report.
     #[prost(bool, tag = "8")]
     pub is_data_elsewhere: bool,
-    /// The task is STARTING and has no health check, so its names already resolve. Only the node knows
-    /// whether the image has a check.
+    /// Whether the task's DNS names resolve while it is still STARTING. That is the case if it has no health
+    /// check. Only the node knows whether the image has a check.
     #[prost(bool, tag = "9")]
     pub resolves_early: bool,
 }
@@ -615,8 +622,8 @@ pub struct Attachment {
     pub node_id: String,
     #[prost(message, required, tag = "4")]
     pub network: NetworkAttachment,
-    /// The Engine's id of the container. Empty from the reservation of the address until the container is
-    /// created.
+    /// The container's id in the Docker Engine. Empty at first, because the address is reserved before the
+    /// container is created.
     #[prost(string, tag = "5")]
     pub container_id: String,
     /// The container's name, host name and aliases, which resolve on the network.
@@ -625,7 +632,8 @@ pub struct Attachment {
     /// Maps each alias of `--link NAME:ALIAS` to its name. Only this container resolves the aliases.
     #[prost(btree_map = "string, string", tag = "7")]
     pub links: BTreeMap<String, String>,
-    /// The container has stopped. It keeps its address, but its names do not resolve.
+    /// Whether the container has stopped. A stopped container keeps its address, but its names do not
+    /// resolve.
     #[prost(bool, tag = "8")]
     pub stopped: bool,
     /// The networks for which the container acts as a router (`skep.network.sources`).

@@ -10,7 +10,7 @@ use crate::object::Network;
 
 /// The label by which clients recognize predefined networks.
 pub const PREDEFINED_LABEL: &str = "com.docker.swarm.predefined";
-/// The id and name of each network. The name is also the driver's name.
+/// The id and name of each predefined network. A network's driver has the same name as the network.
 const PREDEFINED: [(&str, &str); 2] = [
     ("000000000000000000000host", "host"),
     ("0000000000000000000bridge", "bridge"),

@@ -1,5 +1,5 @@
-//! The stored state of a probe key rotation: the second key and the current step. Every node signs its probes
-//! with one key, but accepts both the old and the new key during a rotation.
+//! The stored state of a rotation of the probe key, with which nodes sign their liveness probes. During a
+//! rotation, every node signs with one key, but accepts both the old and the new key.
 //! `control/orchestrator/src/network/probe_key.rs` decides when to take the next step.
 
 use prost::Message;
@@ -10,12 +10,14 @@ pub struct ProbeKeyRotation {
     /// The 32-byte secondary key.
     #[prost(bytes = "vec", tag = "1")]
     pub secondary: Vec<u8>,
-    /// Whether nodes already sign with the new key. If not, the secondary key is the new key, which every
-    /// node must know before any node signs with it. If so, the secondary key is the old key, which is
-    /// accepted until no node signs with it.
+    /// Whether nodes already sign with the new key.
+    ///
+    /// If false, `secondary` is the new key, which every node must know before any node signs with it. If
+    /// true, `secondary` is the old key, which is accepted until no node signs with it.
     #[prost(bool, tag = "2")]
     pub is_new_key_active: bool,
-    /// The Raft index of this step. A node has taken the step once its tables have reached this index.
+    /// The Raft index at which the rotation's current step began. A node has taken the step once it has
+    /// applied its assignments up to this index.
     #[prost(uint64, tag = "3")]
     pub since: u64,
 }

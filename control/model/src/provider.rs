@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message};
 
-/// The report of a node that has an ingress hook.
+/// A node's report on its floating IPs at the cloud provider. Only a node with an ingress hook sends this
+/// report.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ProviderReport {
-    /// The addresses that the node holds, by index.
+    /// The status of each floating IP that the node holds, keyed by the floating IP's index.
     #[prost(btree_map = "uint32, message", tag = "1")]
     pub addresses: BTreeMap<u32, ProviderStatus>,
 }
 
-/// The cloud provider's view of an address, as one node last saw it.
+/// The cloud provider's view of a floating IP, as one node last saw it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ProviderStatus {
     #[prost(enumeration = "ProviderState", tag = "1")]
@@ -38,7 +39,7 @@ impl ProviderStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum ProviderState {
-    /// The node does not hold the address, or has no response yet.
+    /// The node does not hold the floating IP, or has no response from the provider yet.
     Unknown = 0,
     Moving = 1,
     Assigned = 2,

@@ -33,7 +33,8 @@ impl PayloadKind {
     }
 }
 
-/// Mirrors the specs in moby api/types/swarm/secret.go and config.go. Only the labels may change.
+/// The spec of a secret or config. Mirrors the specs in moby api/types/swarm/secret.go and config.go. Only
+/// the labels may change.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[prost(skip_debug)]
 #[serde(rename_all = "PascalCase", default)]
@@ -85,7 +86,7 @@ pub struct UpdatePayload {
     pub kind: i32,
     #[prost(string, tag = "2")]
     pub id: String,
-    /// The version that the client read.
+    /// The version of the secret or config that the client read before this update.
     #[prost(uint64, tag = "3")]
     pub version: u64,
     /// The new spec. The name and the data cannot change, and the data may be omitted.
@@ -120,8 +121,8 @@ pub fn payload_key(kind: PayloadKind, id: &str) -> String {
     format!("{}/{id}", kind.as_str())
 }
 
-/// Compares only the kind and id. The data of an id never changes, and assignments are compared on every
-/// change of the swarm.
+/// Compares only the kind and id, which is cheap. Assignments are compared on every change of the swarm, and
+/// the data of a secret or config never changes.
 impl PartialEq for PayloadAssignment {
     fn eq(&self, other: &PayloadAssignment) -> bool {
         (self.kind, &self.id) == (other.kind, &other.id)

@@ -10,8 +10,8 @@ use prost::encoding::{DecodeContext, WireType};
 use prost::{DecodeError, Message};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Behaves like a `T`, and has the same protobuf and JSON forms. Clones share the value until one of them
-/// writes to it.
+/// A copy-on-write `T`, with the same protobuf and JSON forms as `T`. Clones share the value until one of
+/// them writes to it.
 #[derive(Clone, Default)]
 pub struct Shared<T>(Arc<Inner<T>>);
 

@@ -53,7 +53,7 @@ pub struct ServiceSpec {
     #[prost(message, optional, tag = "9")]
     #[serde(rename = "RollbackConfig", skip_serializing_if = "Option::is_none")]
     pub rollback: Option<UpdateConfig>,
-    /// This field is deprecated since API 1.44. It is used only if `task.networks` is empty.
+    /// The service's networks. Deprecated since API 1.44, and used only if `task.networks` is empty.
     #[prost(message, repeated, tag = "10")]
     #[serde(default, skip_serializing_if = "is_empty")]
     pub networks: Vec<NetworkAttachmentConfig>,
@@ -87,7 +87,7 @@ pub struct TaskSpec {
     #[prost(uint64, tag = "7")]
     #[serde(default)]
     pub force_update: u64,
-    /// The runtime is always `container`, because Skep has no other.
+    /// The task's runtime. It is always `container`, because Skep has no other.
     #[prost(string, tag = "8")]
     #[serde(default, skip_serializing_if = "is_empty")]
     pub runtime: String,

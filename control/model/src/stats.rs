@@ -34,12 +34,12 @@ pub struct HostUsageStats {
     pub memory_available: u64,
     pub swap: u64,
     pub swap_free: u64,
-    /// `received` and `sent` are sums over all network interfaces.
+    /// The bytes received. Like `sent`, this is the sum over all network interfaces.
     pub received: u64,
     pub sent: u64,
     /// The traffic of each network interface, by name.
     pub cards: BTreeMap<String, InterfaceUsageStats>,
-    /// `read` and `written` are sums over all disks.
+    /// The bytes read. Like `written`, this is the sum over all disks.
     pub read: u64,
     pub written: u64,
     /// The disks that the agent and Docker use, by directory.
@@ -70,10 +70,10 @@ pub struct TaskUsageStats {
     pub memory: Option<u64>,
     /// The memory limit, or `None` if there is no limit.
     pub memory_limit: Option<u64>,
-    /// `received` and `sent` are sums over the container's interfaces, without loopback.
+    /// The bytes received. Like `sent`, this is the sum over the container's interfaces, without loopback.
     pub received: Option<u64>,
     pub sent: Option<u64>,
-    /// `read` and `written` are sums over all disks.
+    /// The bytes read. Like `written`, this is the sum over all disks.
     pub read: Option<u64>,
     pub written: Option<u64>,
 }

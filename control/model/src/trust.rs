@@ -1,6 +1,6 @@
-//! The list of managers that each node keeps. The list, like every certificate, records the log position at
-//! which it was created. `control/orchestrator/src/authorization.rs` uses these positions to decide which
-//! managers to accept.
+//! The list of managers that each node keeps. The list records the Raft log position at which it was created,
+//! and so does every certificate. `control/orchestrator/src/authorization.rs` compares these positions to
+//! decide which managers to accept.
 
 use prost::Message;
 

@@ -88,7 +88,8 @@ impl UpdateConfig {
 /// The state that a new leader needs to continue a service's update or rollback.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct UpdateProgress {
-    /// The Raft index at which the update began. The update's tasks carry this number.
+    /// The number that identifies the update: the Raft index at which it began. The update's tasks carry this
+    /// number.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// How many slots the update had to replace when it began.

@@ -32,7 +32,8 @@ pub struct RepositoryAssignment {
     pub key_id: String,
     #[prost(string, tag = "5")]
     pub secret_key: String,
-    /// The root certificates for the S3 server in PEM form. If empty, each host uses its own.
+    /// The root certificates for verifying the S3 server, in PEM form. If empty, each host uses its own root
+    /// certificates.
     #[prost(string, tag = "6")]
     pub roots: String,
     /// The key that encrypts the repository, as `restic cat masterkey` prints it. The swarm does not store
@@ -62,7 +63,8 @@ pub struct BackupRepository {
     /// is stored elsewhere.
     #[prost(bytes = "vec", tag = "3")]
     pub unconfirmed_password: Vec<u8>,
-    /// When this repository was set. `apply` fills in this field and the following ones.
+    /// When this repository was configured. The state machine (`apply`) sets this field and the following
+    /// ones.
     #[prost(int64, tag = "4")]
     pub since: Timestamp,
     /// When the last prune job ended; 0 before the first.
@@ -100,8 +102,8 @@ impl StringEnum for VolumeJobKind {
 pub enum VolumeJobPhase {
     /// The job is queued, or is working while the tasks keep running.
     Working = 0,
-    /// A restore has its data ready. The tasks stop, and the node then swaps the data. Only the node ends
-    /// this phase.
+    /// A restore has downloaded its data. The tasks now stop, and the node then swaps that data into the
+    /// volumes. Only the node can end this phase.
     Swapping = 1,
     Done = 2,
     Failed = 3,
@@ -138,7 +140,8 @@ pub struct VolumeJob {
     /// The recovery point to restore, if the data comes from a standby instead of a backup.
     #[prost(message, optional, tag = "11")]
     pub recovery_point: Option<RecoveryPoint>,
-    /// The sequence number that orders the jobs. `apply` fills in this field and the following ones.
+    /// The sequence number that orders the jobs. The state machine (`apply`) sets this field and the
+    /// following ones.
     #[prost(uint64, tag = "6")]
     pub number: u64,
     #[prost(int64, tag = "7")]
@@ -154,7 +157,8 @@ impl VolumeJob {
         self.phase() < VolumeJobPhase::Done
     }
 
-    /// Returns the first of `volumes` that the job uses, if the job is active and on this node.
+    /// Returns the first of `volumes` that the job also uses. Returns `None` unless the job is active and
+    /// runs on `node_id`.
     pub fn first_shared_volume<'a>(&self, node_id: &str, volumes: &'a [String]) -> Option<&'a String> {
         let shared = volumes.iter().find(|volume| self.volumes.contains(volume));
         shared.filter(|_| self.is_active() && self.node_id == node_id)
@@ -171,16 +175,16 @@ pub struct VolumeJobStatus {
     /// The number of bytes that the current step has processed.
     #[prost(uint64, tag = "2")]
     pub done_bytes: u64,
-    /// Why the job failed, or why a swap cannot proceed yet.
+    /// Why the job failed, or why a restore cannot swap in its data yet.
     #[prost(string, tag = "3")]
     pub error: String,
-    /// The id of the backup that the job has stored. A job can store a backup and still fail, because its
-    /// dump failed.
+    /// The id of the backup that the job has stored. A job can store a backup and still fail, if its
+    /// pre-backup command (such as a database dump) failed.
     #[prost(string, tag = "4")]
     pub backup: String,
 }
 
-/// Replaces the repository. Without a repository, no backups are made or restored.
+/// Sets or removes the swarm's backup repository. Without a repository, no backups are made or restored.
 #[derive(Clone, PartialEq, Message)]
 pub struct SetBackupRepository {
     #[prost(message, optional, tag = "1")]
@@ -194,7 +198,8 @@ pub struct SetBackupPassword {
     pub unconfirmed: Vec<u8>,
 }
 
-/// Makes a job fail, unless it has begun to swap data on a node that still exists.
+/// Cancels a volume job, which then counts as failed. A restore cannot be cancelled once it has begun to swap
+/// data, unless its node no longer exists.
 #[derive(Clone, PartialEq, Message)]
 pub struct CancelVolumeJob {
     #[prost(string, tag = "1")]
@@ -224,13 +229,14 @@ pub struct VolumeJobAssignment {
     pub job: VolumeJob,
     #[prost(string, tag = "2")]
     pub node_name: String,
-    /// The ids of the recorded backups, which a prune job must keep.
+    /// The ids of the backups that volume records refer to. A prune job must keep these backups.
     #[prost(string, repeated, tag = "8")]
     pub recorded: Vec<String>,
-    /// The values of the label `skep.volume.before`, by service id. Used by backup jobs.
+    /// For a backup job, the command to run before the backup (label `skep.volume.before`), by service id.
     #[prost(btree_map = "string, string", tag = "4")]
     pub before: BTreeMap<String, String>,
-    /// The value of the label `skep.volume.pause`, or 0. Used by backup jobs.
+    /// For a backup job, how long the tasks may be frozen (label `skep.volume.pause`). 0 if there is no such
+    /// label.
     #[prost(int64, tag = "5")]
     pub max_pause: Nanos,
     /// Whether a restore job may swap the data: all tasks that use the volumes have stopped, and no new task

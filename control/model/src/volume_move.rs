@@ -11,20 +11,22 @@ use crate::json::StringEnum;
 use crate::object::Meta;
 use crate::time::Timestamp;
 
-/// A move goes through the phases in this order. It can fail in any phase before `Moved`.
+/// The phase of a volume move. A move goes through the phases in this order, and can fail in any phase before
+/// `Moved`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum MovePhase {
-    /// The source is busy with an earlier move.
+    /// The source node is still busy with an earlier move.
     Waiting = 0,
     /// The data is copied while the tasks run.
     Copying = 1,
     Stopping = 2,
     /// All tasks have stopped, and the source sends the remaining changes.
     Sending = 3,
-    /// The target has the valid data. This is irreversible, because a task may have written to that data.
+    /// The move has succeeded: the target has the valid data. This is irreversible, because a task may have
+    /// written to that data.
     Moved = 4,
-    /// The source's data stays valid.
+    /// The move has failed. The source's data stays valid.
     Failed = 5,
 }
 
@@ -41,7 +43,7 @@ impl StringEnum for MovePhase {
 }
 
 impl MovePhase {
-    /// Whether the move has succeeded or failed, so that it is final which node has the valid data.
+    /// Whether the move has succeeded or failed. From then on, it is certain which node has the valid data.
     pub fn is_decided(self) -> bool {
         self >= MovePhase::Moved
     }
@@ -83,11 +85,11 @@ pub struct VolumeMove {
     /// When all tasks had stopped; 0 before that.
     #[prost(int64, tag = "11")]
     pub stopped_at: Timestamp,
-    /// When the move was decided; 0 before that.
+    /// When the move succeeded or failed; 0 before that.
     #[prost(int64, tag = "12")]
     pub decided_at: Timestamp,
-    /// The recovery point to use in a failover, where the source is down and the data comes from the standby
-    /// on the target.
+    /// The recovery point to use if this move is a failover. In a failover, the source is down, and the data
+    /// comes from the standby copy on the target.
     #[prost(message, optional, tag = "13")]
     pub recovery_point: Option<RecoveryPoint>,
 }
@@ -111,30 +113,30 @@ pub struct RecoveryPoint {
 /// The last status that the source or the target reported.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MoveStatus {
-    /// On the target: whether it accepts connections. On the source: whether so little data remains that the
-    /// tasks may stop.
+    /// Whether the node is ready. The target is ready once it accepts connections. The source is ready once
+    /// so little data remains to copy that the tasks may stop.
     #[prost(bool, tag = "1")]
     pub is_ready: bool,
     /// The target's TCP port; 0 if the target can only be reached through a manager.
     #[prost(uint32, tag = "2")]
     pub port: u32,
-    /// Whether the target has written the last pass to disk, and has moved the data into place.
+    /// Whether the target has written all the data to disk, and has moved it into place.
     #[prost(bool, tag = "3")]
     pub is_complete: bool,
-    /// Whether the move is decided and the node has cleaned up.
+    /// Whether the move has succeeded or failed, and the node has cleaned up.
     #[prost(bool, tag = "4")]
     pub is_done: bool,
-    /// Before the move is decided, this is why the node aborts it. Afterwards, it is why the node cannot
-    /// clean up yet.
+    /// The node's error. While the move is under way, it says why the node aborts the move. After the move
+    /// has succeeded or failed, it says why the node cannot clean up yet.
     #[prost(string, tag = "5")]
     pub error: String,
-    /// The volumes in which the node has retained data.
+    /// The volumes in which the node has kept its old data instead of deleting it.
     #[prost(string, repeated, tag = "6")]
     pub retained: Vec<String>,
-    /// The bytes that the source has to read in the current pass.
+    /// The number of bytes that the source has to read in the current copy pass.
     #[prost(uint64, tag = "7")]
     pub total_bytes: u64,
-    /// The bytes that the source has read in the current pass.
+    /// The number of bytes that the source has read so far in the current copy pass.
     #[prost(uint64, tag = "8")]
     pub done_bytes: u64,
     /// The bytes that the source has sent since it last connected.
@@ -143,7 +145,7 @@ pub struct MoveStatus {
     /// Whether the source's connections are relayed through a manager.
     #[prost(bool, tag = "10")]
     pub is_relayed: bool,
-    /// The number of the source's current pass, starting at 1.
+    /// The number of the source's current copy pass over the volumes, starting at 1.
     #[prost(uint32, tag = "11")]
     pub pass: u32,
 }
@@ -151,7 +153,8 @@ pub struct MoveStatus {
 /// Starts several moves atomically: either all are stored, or none.
 #[derive(Clone, PartialEq, Message)]
 pub struct StartMoves {
-    /// `apply` reads `id`, `volumes`, `from`, `to`, `services` and `recovery_point`.
+    /// The moves to start. Only the fields `id`, `volumes`, `from`, `to`, `services` and `recovery_point` are
+    /// read.
     #[prost(message, repeated, tag = "1")]
     pub moves: Vec<VolumeMove>,
 }
@@ -180,7 +183,7 @@ pub struct AdvanceMove {
     pub id: String,
     #[prost(enumeration = "MovePhase", tag = "2")]
     pub phase: i32,
-    /// The reason for the phase `Failed`.
+    /// Why the move failed. Set only if the next phase is `Failed`.
     #[prost(string, tag = "3")]
     pub error: String,
 }
@@ -196,7 +199,7 @@ pub struct MoveAssignment {
     pub is_source: bool,
     #[prost(string, repeated, tag = "4")]
     pub volumes: Vec<String>,
-    /// When the move was requested. The names of retained data contain this time.
+    /// When the move was requested. Old data that a node keeps has this time in its name.
     #[prost(int64, tag = "5")]
     pub created_at: Timestamp,
     #[prost(message, required, tag = "6")]
@@ -210,7 +213,7 @@ pub struct MoveAssignment {
     /// paths must not traverse a symlink.
     #[prost(string, repeated, tag = "9")]
     pub needed_paths: Vec<String>,
-    /// In a failover, the id of the replication whose standby is on the target.
+    /// If the move is a failover, the id of the replication whose standby copy the target uses.
     #[prost(string, optional, tag = "10")]
     pub replication_id: Option<String>,
 }
@@ -234,7 +237,7 @@ pub struct MovePeer {
 pub struct MoveImage {
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The service's `X-Registry-Auth`.
+    /// The credentials for pulling the image: the service's `X-Registry-Auth`.
     #[prost(string, optional, tag = "2")]
     pub auth: Option<String>,
 }

@@ -21,10 +21,10 @@ pub struct VolumeRecord {
     /// is valid.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// When the generation was issued.
+    /// When the current generation began.
     #[prost(int64, tag = "4")]
     pub since: Timestamp,
-    /// The node with the data. If the swarm has no such node, the volume is *lost*.
+    /// The id of the node with the data. If the swarm has no such node, the volume is *lost*.
     #[prost(string, tag = "5")]
     pub node_id: String,
     /// The host name of that node. It is kept after the node is removed.
@@ -36,15 +36,15 @@ pub struct VolumeRecord {
     /// The ids of the nodes that held the data earlier.
     #[prost(string, repeated, tag = "8")]
     pub previous_nodes: Vec<String>,
-    /// The slots that are scheduled with the volume, as `SERVICE.SLOT`. Entries outlive their services, so a
+    /// The service slots that use the volume, as `SERVICE.SLOT`. Entries outlive their services, so a
     /// redeployed stack finds its data.
     #[prost(string, repeated, tag = "9")]
     pub users: Vec<String>,
     /// Where the data of this generation comes from.
     #[prost(enumeration = "VolumeSource", tag = "10")]
     pub source: i32,
-    /// The generation that was lost, or 0. A node that still has the data of that generation keeps using it,
-    /// and ignores `source`.
+    /// The earlier generation whose data was considered lost, or 0. If the node turns out to have that data
+    /// after all, it keeps using the data and ignores `source`.
     #[prost(uint64, tag = "11")]
     pub resumes: u64,
     /// Whether the node has ever had the data of this generation. Until then, the volume may be assigned to
@@ -57,7 +57,7 @@ pub struct VolumeRecord {
     /// Other copies of this volume's data that nodes have reported.
     #[prost(message, repeated, tag = "14")]
     pub replicas: Vec<VolumeReplica>,
-    /// The only backup that is restored automatically.
+    /// The volume's latest recorded backup. No other backup is ever restored automatically.
     #[prost(message, optional, tag = "15")]
     pub backup: Option<BackupRef>,
     /// When the last failed backup job ended. 0 if a later job stored a backup.
@@ -70,11 +70,12 @@ pub struct VolumeRecord {
     /// data.
     #[prost(message, optional, tag = "18")]
     pub restored: Option<BackupRef>,
-    /// Whether the record comes from an older state of the swarm, so that nodes may have newer generations.
+    /// Whether the record may be outdated because the swarm was restored from an older state. Nodes may then
+    /// have newer generations.
     #[prost(bool, tag = "19")]
     pub is_unverified: bool,
-    /// Whether the record comes from an older state of the swarm, so that the repository may have newer
-    /// backups.
+    /// Whether the repository may have newer backups than `backup`, because the swarm was restored from an
+    /// older state.
     #[prost(bool, tag = "20")]
     pub has_unrecorded_backups: bool,
 }
@@ -102,7 +103,8 @@ impl VolumeRecord {
     }
 }
 
-/// What a node does with a volume whose data does not have the expected marker.
+/// Where a volume's data comes from. This tells a node what to do if the data on its disk lacks the expected
+/// marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum VolumeSource {
@@ -111,9 +113,9 @@ pub enum VolumeSource {
     Adopt = 0,
     /// Use the existing data. The volume must exist.
     Existing = 1,
-    /// Retain the data under another name, and start empty.
+    /// Keep the existing data under another name, and start empty.
     Empty = 2,
-    /// Retain the data under another name, and restore the recorded backup.
+    /// Keep the existing data under another name, and restore the recorded backup.
     Backup = 3,
     /// Wait for the managers. This value occurs only in a [`VolumeAssignment`].
     Wait = 4,
@@ -160,7 +162,7 @@ pub struct VolumeMarker {
     pub name: String,
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// The data is at least as new as the backup with this [`BackupRef::number`]. A disk that was rolled back
+    /// The [`BackupRef::number`] of a backup that the data is at least as new as. A disk that was rolled back
     /// has a lower number.
     #[prost(uint64, tag = "4")]
     pub backup_number: u64,
@@ -177,7 +179,8 @@ impl VolumeMarker {
     }
 }
 
-/// A volume's data that is not on the recorded node, or that has an unexpected marker.
+/// A copy of a volume's data other than the recorded one. The copy is on another node, or has an unexpected
+/// marker.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeReplica {
     #[prost(string, tag = "1")]
@@ -186,7 +189,7 @@ pub struct VolumeReplica {
     pub marker: VolumeMarker,
 }
 
-/// A snapshot in the repository.
+/// A reference to a backup, which is a snapshot in the backup repository.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub struct BackupRef {
     #[prost(string, tag = "1")]
@@ -235,7 +238,8 @@ pub struct VolumeAssignment {
     pub state: i32,
 }
 
-/// Requests a [`ReportVolumes`], because the managers' records may be older than the node's data.
+/// Asks a node to report its volumes ([`ReportVolumes`]), because the managers' records may be older than the
+/// node's data.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeScanAssignment {
     /// The Raft index of the request.
@@ -277,7 +281,7 @@ pub struct VolumeStatus {
 pub struct ChooseVolume {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The generation that the user saw.
+    /// The volume's generation when the user made the choice.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
     /// The chosen source: `Existing`, `Empty` or `Backup`.
@@ -294,11 +298,12 @@ pub struct ChooseVolume {
     pub volumes: Vec<String>,
 }
 
-/// Imports the volumes of a lost swarm, and marks them as lost. Skips a volume if its id is known, or if its
-/// users already have a volume of that name.
+/// Imports the volume records of an earlier swarm that was lost, and marks the volumes as lost. Skips a
+/// volume if its id is already known, or if the slots that use it already have a volume of that name.
 #[derive(Clone, PartialEq, Message)]
 pub struct ImportVolumes {
-    /// `apply` reads `id`, `name`, `generation`, `hostname`, `users` and `backup`.
+    /// The volumes to import. Only the fields `id`, `name`, `generation`, `hostname`, `users` and `backup`
+    /// are read.
     #[prost(message, repeated, tag = "1")]
     pub volumes: Vec<VolumeRecord>,
 }

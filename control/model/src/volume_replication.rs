@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::time::{Nanos, Timestamp};
 use crate::volume_move::{MovePeer, VolumeMove};
 
-/// The replication of a consistency group to one standby node.
+/// The replication of a group of volumes to one standby node. The volumes are always captured at the same
+/// point in time.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeReplication {
     #[prost(string, tag = "1")]
@@ -28,7 +29,7 @@ pub struct VolumeReplication {
     pub interval: Nanos,
     #[prost(int64, tag = "6")]
     pub max_pause: Nanos,
-    /// When the standby's data is removed, unless the source is unavailable at that time. 0 while a task
+    /// When the standby copy expires. It is then removed, unless the source is unavailable. 0 while a task
     /// needs the replication.
     #[prost(int64, tag = "7")]
     pub expires_at: Timestamp,
@@ -36,7 +37,7 @@ pub struct VolumeReplication {
     /// stops sending.
     #[prost(bool, tag = "13")]
     pub is_forbidden: bool,
-    /// `apply` fills in this field and the following ones.
+    /// When the replication was created. The state machine (`apply`) sets this field and the following ones.
     #[prost(int64, tag = "8")]
     pub created_at: Timestamp,
     #[prost(message, required, tag = "9")]
@@ -59,7 +60,7 @@ impl VolumeReplication {
         self.standby.at != 0
     }
 
-    /// Whether this node is the source, and one of these volumes is replicated.
+    /// Whether `node_id` is the source of this replication, and the replication includes one of `volumes`.
     pub fn covers(&self, node_id: &str, volumes: &[String]) -> bool {
         self.from == node_id && self.volumes.iter().any(|volume| volumes.contains(volume))
     }
@@ -70,7 +71,7 @@ impl VolumeReplication {
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicationStatus {
-    /// Why the last round failed or was skipped.
+    /// Why the last attempt to update the standby copy failed or was skipped.
     #[prost(string, tag = "1")]
     pub error: String,
     /// Whether the data is relayed through a manager.
@@ -87,7 +88,7 @@ pub struct ReplicationStatus {
     pub changed_at: Timestamp,
     #[prost(int64, tag = "6")]
     pub oldest_at: Timestamp,
-    /// The duration of the last freeze.
+    /// How long the tasks were frozen for the last snapshot, in milliseconds.
     #[prost(uint32, tag = "7")]
     pub pause_ms: u32,
     /// The size of the data. Before the first recovery point, this is the amount received so far.
@@ -97,37 +98,39 @@ pub struct ReplicationStatus {
     pub history_bytes: u64,
 }
 
-/// A node's right to run the tasks that use certain volumes. Other nodes renew the lease. See
-/// `control/orchestrator/src/volume/replication/lease.rs`.
+/// A node's time-limited right to run the tasks that use certain volumes. Other nodes, the *witnesses*, renew
+/// the lease. See `control/orchestrator/src/volume/replication/lease.rs`.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeLease {
     #[prost(message, required, tag = "1")]
     pub terms: LeaseTerms,
     #[prost(string, tag = "2")]
     pub node_id: String,
-    /// The ids of two or four other nodes.
+    /// The ids of the nodes that renew the lease. There are two or four, and the lease's own node is not
+    /// among them.
     #[prost(string, repeated, tag = "3")]
     pub witnesses: Vec<String>,
-    /// When this epoch began. `apply` fills in this field and the following ones.
+    /// When the lease's current epoch began. The state machine (`apply`) sets this field and the following
+    /// ones.
     #[prost(int64, tag = "4")]
     pub since: Timestamp,
     /// Whether the node has confirmed that it will freeze the tasks when this epoch's lease expires.
     #[prost(bool, tag = "5")]
     pub is_armed: bool,
-    /// The witnesses that will never renew this epoch's lease again.
+    /// The witnesses that have voted for a failover. They will never renew this epoch's lease again.
     #[prost(string, repeated, tag = "6")]
     pub votes: Vec<String>,
     /// Whether a standby has taken over.
     #[prost(bool, tag = "7")]
     pub is_lost: bool,
-    /// An upper bound for the time of a voting witness's last contact with the node. The tasks may have run
-    /// until about then.
+    /// The latest time at which a witness in `votes` may have had contact with the lease's node. The tasks
+    /// may have run until about then.
     #[prost(int64, tag = "8")]
     pub last_contact_at: Timestamp,
 }
 
 impl VolumeLease {
-    /// Whether this is the lease for one of these volumes on the node.
+    /// Whether `node_id` holds this lease, and the lease includes one of `volumes`.
     pub fn covers(&self, node_id: &str, volumes: &[String]) -> bool {
         self.node_id == node_id && self.terms.volumes.iter().any(|volume| volumes.contains(volume))
     }
@@ -144,13 +147,13 @@ impl VolumeLease {
 pub struct LeaseTerms {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// A counter that increases whenever the other fields or the witnesses change.
+    /// The version of the lease. It increases whenever the other fields or the witnesses change.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
     #[prost(string, repeated, tag = "3")]
     pub volumes: Vec<String>,
-    /// How long a witness must have had no contact with the node before it may vote (label
-    /// `skep.volume.failover`).
+    /// The failover timeout (label `skep.volume.failover`). A witness may vote for a failover only after it
+    /// has had no contact with the lease's node for this long.
     #[prost(int64, tag = "4")]
     pub after: Nanos,
     /// The key that signs messages between the node and the witnesses. Each witness gets only its own key, so
@@ -172,7 +175,8 @@ pub struct SetReplicationInterval {
     pub interval: Nanos,
 }
 
-/// The leader's planned changes. `apply` skips each change whose precondition no longer holds.
+/// The leader's planned changes to replications and leases. `apply` skips each change whose precondition no
+/// longer holds.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanReplication {
     #[prost(message, repeated, tag = "1")]
@@ -183,7 +187,7 @@ pub struct PlanReplication {
     pub put_leases: Vec<VolumeLease>,
     #[prost(string, repeated, tag = "4")]
     pub removed_leases: Vec<String>,
-    /// Automatic failovers, which require a revoked lease.
+    /// The automatic failovers to start. Each starts only if its source's lease is revoked.
     #[prost(message, repeated, tag = "5")]
     pub failovers: Vec<VolumeMove>,
 }
@@ -199,8 +203,8 @@ pub struct ReportReplication {
     pub status: ReplicationStatus,
 }
 
-/// The lease's node sends this to confirm that it has armed the epoch. A witness sends it to vote against the
-/// epoch.
+/// A report on one epoch of a lease. The lease's node sends it to *arm* the epoch: to confirm that it will
+/// freeze its tasks when the lease expires. A witness sends it to vote for a failover.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportLease {
     #[prost(string, tag = "1")]
@@ -213,8 +217,8 @@ pub struct ReportLease {
     /// How long the witness has had no contact with the lease's node.
     #[prost(int64, tag = "4")]
     pub silence: Nanos,
-    /// The lease's node sets this flag, instead of arming the epoch, if the lease is expiring although the
-    /// managers are reachable. Such a report ends the lease.
+    /// Whether the lease is expiring although its node can reach the managers. Only the lease's node sets
+    /// this flag. Such a report ends the lease instead of arming it.
     #[prost(bool, tag = "5")]
     pub is_expiring: bool,
 }
@@ -230,7 +234,7 @@ pub struct ReplicationAssignment {
     pub volumes: Vec<String>,
     #[prost(message, required, tag = "4")]
     pub peer: MovePeer,
-    /// See [`ReplicationStatus::port`]. The port is absent until the standby node listens.
+    /// The standby node's TCP port ([`ReplicationStatus::port`]). Absent until that node listens.
     #[prost(uint32, optional, tag = "5")]
     pub port: Option<u32>,
     #[prost(int64, tag = "6")]
@@ -248,13 +252,14 @@ pub struct ReplicationAssignment {
 pub struct LeaseAssignment {
     #[prost(message, required, tag = "1")]
     pub terms: LeaseTerms,
-    /// The IP addresses of the witnesses, by node id. Empty for a witness.
+    /// The IP addresses of the witnesses, by node id. Empty if this node is itself a witness.
     #[prost(btree_map = "string, string", tag = "2")]
     pub witnesses: BTreeMap<String, String>,
     /// Whether a standby has taken over. If so, the tasks must never run again.
     #[prost(bool, tag = "3")]
     pub is_lost: bool,
-    /// Whether the managers ask this witness to vote, because they have lost contact with the lease's node.
+    /// Whether the managers ask this witness to vote for a failover, because they have lost contact with the
+    /// lease's node.
     #[prost(bool, tag = "4")]
     pub is_vote_wanted: bool,
     /// Whether the managers have received this node's report for this epoch.

@@ -9,11 +9,11 @@ use crate::state::ClusterState;
 /// A node that never opened a session is removed this long after it was marked down.
 pub const FIRST_SESSION_TIMEOUT: Nanos = 3600 * 1_000_000_000;
 
-/// The ids of the nodes to remove. Excludes the Raft `members`, and migrated nodes that still wait for their
-/// host (`awaited_nodes.rs`).
+/// Returns the ids of the nodes to remove. Excludes the Raft `members`, and migrated nodes that still wait
+/// for their host (`awaited_nodes.rs`).
 ///
-/// A node is removed some time after a leader has marked it down. The state stores the time of that mark, so
-/// a new leader does not count from zero. The join time is not used, because it can come from any manager's
+/// The timeout counts from the time at which a leader marked the node down. That time is stored, so a new
+/// leader does not restart the timeout. The join time is not used, because it can come from any manager's
 /// clock. A wrong clock could remove a node that is still joining.
 pub fn overdue<'a>(
     state: &'a ClusterState,

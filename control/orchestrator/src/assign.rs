@@ -104,7 +104,8 @@ pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) 
     assignments
 }
 
-/// Assignments that are the same for all nodes. The leader builds them once for each state.
+/// Builds the assignments that are the same for all nodes. The leader does so once for each version of the
+/// state.
 fn common_assignments(state: &ClusterState) -> Assignments {
     let mut assignments = dns_zones::assignments(state);
     floating_ips(state)
@@ -113,8 +114,9 @@ fn common_assignments(state: &ClusterState) -> Assignments {
     assignments
 }
 
-/// A node's volume assignments. They may depend on anything in the state, so the leader builds them for each
-/// node and each state. This function must be very cheap for a node without volume assignments.
+/// Builds a node's volume assignments. They may depend on anything in the state, so the leader rebuilds them
+/// for every node whenever the state changes. This function must be very cheap for a node without volume
+/// assignments.
 fn volume_assignments(state: &ClusterState, node_id: &str) -> Assignments {
     let mut assignments = backups::assignments::assignments(state, node_id);
     assignments.extend([
@@ -215,7 +217,7 @@ fn with_keys(peer: &PeerAssignment, include_keys: bool) -> PeerAssignment {
     peer
 }
 
-/// Nodes with the same value of this label reach each other at their local addresses.
+/// A node label that names the node's site. Nodes at the same site reach each other at their local addresses.
 const SITE_LABEL: &str = "skep.network.site";
 
 /// Builds a node's peer assignment, including its WireGuard keys. [`with_keys`] removes them for nodes that
@@ -248,7 +250,8 @@ fn is_starting(state: &ClusterState, task: &Task) -> bool {
     in_startup && should_run(task) && state.may_run(&task.node_id)
 }
 
-/// Returns `None` if the service publishes no port through the routing mesh.
+/// Builds the assignment for a service's published ports. Returns `None` if the service publishes no port
+/// through the routing mesh.
 fn published_assignment(state: &ClusterState, service: &Service) -> Option<PublishedServiceAssignment> {
     if !uses_ingress(&service.ports) {
         return None;
@@ -414,8 +417,8 @@ fn ended_task_assignment(task: &Task) -> Option<EndedTaskAssignment> {
     })
 }
 
-/// Describes a task for its node, unless the task has no node or has ended. An unwanted task that never
-/// received connections may be stopped at once (`released`).
+/// Builds the assignment of a task for its node. Returns `None` if the task has no node or has ended. A task
+/// that should stop and never received connections is marked as `released`, so its node may stop it at once.
 fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Option<TaskAssignment> {
     if !is_live(task) {
         return None;

@@ -78,8 +78,8 @@ pub fn log_position(state: &ClusterState) -> LogPosition {
     }
 }
 
-/// Lists the managers in the state. A demoted manager stays listed until it has left Raft, because it may
-/// still be the leader.
+/// Lists the managers in the state. A demoted manager stays listed until it has left the Raft group, because
+/// it may still be the leader.
 pub fn manager_ids(state: &ClusterState) -> Vec<ManagerId> {
     let managers = state.nodes.values().filter(|n| n.raft_id != 0 && !n.has_left);
     managers
@@ -97,8 +97,8 @@ pub fn roster(state: &ClusterState) -> Roster {
     }
 }
 
-/// Checks that a certificate belongs to a manager. A node may have become a manager after this list was made.
-/// That node is trusted until its certificate expires. `now` is in Unix seconds.
+/// Checks that a certificate belongs to a manager. A node that became a manager after `roster` was made is
+/// trusted until its certificate expires. `now` is in Unix seconds.
 pub fn check_manager(roster: &Roster, claims: &CertClaims, now: i64) -> Result<(), Denied> {
     let subject = &claims.subject;
     let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;
@@ -160,7 +160,8 @@ impl View<'_> {
         granted.or_else(|| is_not_yet_known().then_some(Access::Anyone))
     }
 
-    /// A manager that is being demoted or is leaving still counts as a manager while it is in Raft.
+    /// Whether the node is a manager. A manager that is being demoted or is leaving still counts while it is
+    /// a Raft member.
     fn is_manager(&self, node: &Node, subject: &Subject) -> bool {
         let remains_manager = node.spec.role() == Role::Manager && !node.has_left;
         subject.raft_id != 0 && node.raft_id == subject.raft_id && (remains_manager || self.is_member)

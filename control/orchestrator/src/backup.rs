@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use crate::snapshot::{self, SnapshotError};
 use crate::state::ClusterState;
 
-/// The name of the secret that holds the key.
+/// The name of the secret that holds the backup key.
 pub const KEY_SECRET: &str = "skep-backup-key";
 /// Every backup begins with these bytes, whatever its format.
 pub const MAGIC: &[u8] = b"skep backup ";
@@ -103,8 +103,8 @@ struct Content {
     created_at: Timestamp,
     #[prost(string, tag = "2")]
     node_id: String,
-    /// The feature level is stored outside of `state`, because an older version may be unable to decode
-    /// `state`.
+    /// The swarm's feature level. It is stored outside of `state`, because an older version may be unable to
+    /// decode `state`.
     #[prost(uint32, tag = "3")]
     level: u32,
     #[prost(bytes = "vec", tag = "4")]

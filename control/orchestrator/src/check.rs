@@ -2,8 +2,8 @@
 //! `secret_config.rs` checks secrets and configs, and `check/` checks networks and floating IPs.
 //! `size_limits.rs` refuses objects that are too large.
 //!
-//! These checks need no state. They never run in `apply`, because a later version may have stricter checks.
-//! That version must still compute the same state from an old log as the other managers.
+//! These checks need no state. They never run in `apply`, because a later version may have stricter checks. A
+//! manager with that version must still apply an old log exactly as the other managers did.
 
 mod floating_ip;
 mod network;

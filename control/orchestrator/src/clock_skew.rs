@@ -11,8 +11,8 @@ const SKEW_WARN_SECS: i64 = 60;
 /// threshold prevents flapping.
 const SKEW_CLEAR_SECS: i64 = 45;
 
-/// The median of the clocks. With an even number of clocks, the later of the two middle times wins. The
-/// reason is that an expired certificate does more harm than a certificate that lasts too long.
+/// Returns the median of the nodes' clock times. With an even number of clocks, the later of the two middle
+/// times wins, because an expired certificate does more harm than one that lasts too long.
 pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.sort_unstable();
     times.get(times.len() / 2).copied()

@@ -35,8 +35,8 @@ pub struct Settings {
     pub history: u32,
 }
 
-/// Returns a service's unparsed schedule and time zone, or `None` if the service has no schedule. `apply`
-/// reads no other cron label.
+/// Returns a service's unparsed schedule and time zone, or `None` if the service has no schedule. These are
+/// the only cron labels that the state machine (`apply`) reads.
 pub fn raw_schedule<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a str; 2]> {
     let text = |name: &str| labels.get(name).map(String::as_str);
     let zone = swarm.get(TIMEZONE_LABEL).map_or("", String::as_str);
@@ -118,7 +118,7 @@ pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
         None => None,
     };
     // Services written for swarm-cronjob have zero replicas, so that they run only on schedule. A label gives
-    // the real number.
+    // the number of tasks per run.
     let labelled = spec.labels.get("swarm.cronjob.replicas");
     let labelled = labelled.filter(|_| !spec.labels.contains_key(SCHEDULE_LABEL));
     let count = labelled.map_or(replicas, |text| text.parse().ok());

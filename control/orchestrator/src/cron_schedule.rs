@@ -38,7 +38,7 @@ enum Recurrence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DueTimes {
     pub newest: Timestamp,
-    /// The first and last due time before `newest`, or `None` if only `newest` is due.
+    /// The first and the last of the due times that precede `newest`. `None` if only `newest` is due.
     pub earlier: Option<(Timestamp, Timestamp)>,
 }
 

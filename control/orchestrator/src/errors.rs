@@ -30,7 +30,8 @@ pub fn name_conflict(kind: &str, name: &str) -> Rejection {
     )
 }
 
-/// Like [`name_conflict`], for the objects for which Swarm uses a shorter message.
+/// Builds the error for a name that is already taken. Like [`name_conflict`], but with the shorter message
+/// that Swarm uses for some kinds of objects.
 pub fn duplicate(kind: &str, name: &str) -> Rejection {
     refuse(Code::AlreadyExists, format!("{kind} {name} already exists"))
 }

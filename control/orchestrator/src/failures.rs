@@ -17,9 +17,9 @@ const FAILURE_THRESHOLD: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FailureTracker {
-    /// The failures are keyed by task id, so that each task counts once.
+    /// The recent failures, keyed by task id so that each task counts once.
     failures: BTreeMap<String, Failure>,
-    /// The tasks of the last state that was observed.
+    /// The tasks as of the last call of `observe`.
     last_tasks: Records<Task>,
 }
 

@@ -19,13 +19,13 @@ pub const LATEST: u32 = 1;
 /// The level of a simulated next version, for tests of upgrades. An agent supports it only with the hidden
 /// option `--newest-level`.
 pub const TEST_ONLY: u32 = LATEST + 1;
-/// The only feature of [`TEST_ONLY`]: a network may have this name.
+/// A network name that only the level [`TEST_ONLY`] allows. This is that level's only feature.
 pub const TEST_ONLY_NETWORK: &str = "skep-test-only-feature";
 /// The level rises automatically once all nodes have supported the next level for this long.
 pub const AUTO_RAISE_DELAY: Nanos = 7 * 24 * 3600 * 1_000_000_000;
 
-/// The level that introduced a command or its fields. The match has no wildcard, so that each new command
-/// must name its level.
+/// Returns the feature level that a change needs: the level that introduced the command or its fields. The
+/// match has no wildcard, so that each new command must name its level.
 fn required_level(change: &Change) -> u32 {
     match change {
         Change::CreateNetwork(c) if c.spec.name == TEST_ONLY_NETWORK => TEST_ONLY,
@@ -85,7 +85,7 @@ fn required_level(change: &Change) -> u32 {
 pub fn check(state: &ClusterState, change: &Change) -> Result<(), Rejection> {
     let needed = required_level(change);
     let level = state.level();
-    // The first command of a swarm sets the level, so no level can be required yet.
+    // A swarm has no level until it is initialized, so the change that initializes it is always allowed.
     if needed <= level || state.cluster.is_none() {
         return Ok(());
     }

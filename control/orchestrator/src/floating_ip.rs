@@ -45,8 +45,8 @@ pub fn format_ip(address: &FloatingIp) -> String {
     parse_ip(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
 }
 
-/// Returns the floating IP in the service's label, or `None` for the shared addresses. Ports conflict only on
-/// the same address.
+/// Returns the floating IP that the service's label names. Returns `None` if the service uses the addresses
+/// that all other services share. Published ports conflict only if they are on the same address.
 pub fn scope_of(service: &Service) -> Option<IpAddr> {
     address_of(&service.spec).unwrap_or(None)
 }
@@ -149,9 +149,11 @@ pub struct Candidates<'a> {
 }
 
 /// Finds the nodes that may become the address's active node. They must be ready, have availability `active`,
-/// and meet the address's constraints. Some services may use the address in mode `local`. The nodes that run
-/// the highest number of these services are preferred. If all of the address's services are in mode `local`,
-/// only preferred nodes are candidates. If no node runs any of the `local` services, all nodes rank equally.
+/// and meet the address's constraints.
+///
+/// If services use the address in mode `local`, the nodes that run the most of these services are preferred.
+/// If all of the address's services are in mode `local`, only preferred nodes are candidates. If no node runs
+/// any of the `local` services, all nodes rank equally.
 ///
 /// If the managers cannot reach any suitable node, the address's current owners remain candidates, because
 /// they may still be working.

@@ -17,10 +17,11 @@ use skep_model::*;
 use super::state::*;
 use hosts::{HostIndex, stack_of};
 
-/// The service with this image is the gateway. Nodes build the image themselves.
+/// The gateway's image. The service that uses this image is the gateway. Nodes build the image themselves.
 pub const IMAGE: &str = "skep-own:gateway";
-/// If this gateway label is false, the gateway serves any service with router labels, even without
-/// `traefik.enable=true`. A gateway without this label is strict, so removing the label exposes no service.
+/// A label of the gateway service that says whether Traefik labels need `traefik.enable=true`. If it is
+/// false, the gateway serves any service with router labels. The default is true, so removing the label
+/// exposes no service.
 pub const STRICT_LABEL: &str = "skep.gateway.strict";
 /// This label marks a secret that holds a gateway certificate and its private key.
 pub const CERTIFICATE_LABEL: &str = "skep.gateway.certificate";
@@ -188,8 +189,8 @@ pub fn is_network_in_use(state: &ClusterState, network_id: &str) -> bool {
             .any(|task| !is_gateway_task(task))
 }
 
-/// Describes the gateway and every service that has gateway labels. Services without a route are included, so
-/// that `skep gateway on --dry-run` can try other settings.
+/// Builds the route assignments, which describe the gateway and every service that has gateway labels.
+/// Services without a route are included, so that `skep gateway on --dry-run` can try other settings.
 pub fn routes(state: &ClusterState) -> Assignments {
     let mut assignments = Assignments::default();
     let host_index = build_host_index(state, route_networks(state, is_strict(state)));
@@ -260,8 +261,8 @@ pub fn assignments(state: &ClusterState) -> Assignments {
     assignments
 }
 
-/// No task may get a secret that holds the key of an ACME account or order. If the spec refers to one,
-/// returns that secret's name.
+/// Returns the name of a secret in the spec that holds the key of an ACME account or order, if there is one.
+/// No task may get such a secret.
 pub fn forbidden_secret<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
     let referenced = spec.secrets.iter();
     let mut referenced = referenced.filter_map(|reference| state.secrets.get(&reference.id));

@@ -14,7 +14,7 @@ pub struct ResourcePool(BTreeMap<String, Available>);
 #[derive(Clone, Debug, PartialEq)]
 enum Available {
     Amount(i64),
-    /// The names are in the order in which the Engine lists them.
+    /// The free named resources, in the order in which the Engine lists them.
     Names(Vec<String>),
 }
 
@@ -96,8 +96,8 @@ impl ResourcePool {
         assigned
     }
 
-    /// Subtracts a task's resources. Skips a resource that the node no longer has. Also skips it if the node
-    /// now lists that kind by name instead of by amount, or vice versa.
+    /// Subtracts a task's resources from the pool. Skips a resource if the node no longer has it, or if its
+    /// kind has changed from an amount to named items or vice versa.
     pub fn take(&mut self, assigned: &[GenericResource]) {
         for resource in assigned {
             match (self.0.get_mut(&resource.kind), &resource.name) {

@@ -49,7 +49,8 @@ enum Rule {
     Certificate(fn(&str, &Certificate, &Observations) -> Option<HealthIssue>),
     Routes(fn(&str, &[String]) -> Option<HealthIssue>),
     Volumes(fn(&ClusterState, &Node, &ConsistencyGroup, &Observations) -> Option<HealthIssue>),
-    /// Takes the current time in nanoseconds, and returns findings with the objects that they concern.
+    /// A rule that checks many objects. It takes the current time in nanoseconds, and returns each finding
+    /// with the object that it concerns.
     Many(fn(&ClusterState, i64) -> Vec<(String, Finding)>),
     Swarm(fn(&ClusterState, &Observations) -> Option<HealthIssue>),
 }
@@ -107,7 +108,7 @@ pub struct HealthIssue {
     pub object: String,
     /// A number that changes whenever the swarm makes progress in fixing the issue.
     pub progress: u64,
-    /// A minor issue is shown but triggers no alert.
+    /// Whether the issue is minor. A minor issue is shown but triggers no alert.
     pub is_minor: bool,
 }
 
@@ -226,8 +227,8 @@ fn update_failed(_: &ClusterState, service_tasks: &ServiceTasks) -> Option<Healt
     let service = service_tasks.service;
     let name = &service.spec.name;
     let status = service.update_status.as_ref()?;
-    // Only an automatic rollback drops the previous spec. A manual rollback is not an issue, because the user
-    // requested it.
+    // Report only automatic rollbacks, which can be recognized because they drop the previous spec. A manual
+    // rollback is not an issue, because the user requested it.
     let is_automatic = service.previous_spec.is_none();
     let (what, message) = match status.state.as_str() {
         _ if !service_tasks.is_long_running() => return None,

@@ -1,8 +1,8 @@
 //! Rules for the first start of a service that was imported from Docker Swarm.
 //!
-//! A pinned task starts on the node where it ran before, even if that node is paused, and is scheduled before
-//! other tasks. The pin ends when a task has run there, unless that task failed during the start-up period.
-//! The usual rules apply from then on.
+//! An imported task is *pinned*: it starts on the node where it ran before, even if that node is paused, and
+//! is scheduled before other tasks. The pin ends when a task has run there, unless that task failed during
+//! the start-up period. The usual rules apply from then on.
 
 use skep_model::*;
 
@@ -10,11 +10,11 @@ use crate::labels;
 use crate::placement::AFFINITY_LABEL;
 use crate::state::{By, ClusterState, SlotKey, slot_key_of};
 
-/// A migration starts all services at once. For this long, a task may fail because a service that it needs is
-/// still starting.
+/// The length of an imported service's start-up period. A migration starts all services at once, so in this
+/// period a task may fail because a service that it needs is still starting.
 pub const STARTUP_PERIOD: Nanos = 600 * SECOND;
 
-/// The node on which the task must start.
+/// Returns the node on which an imported task must start, if the task is pinned.
 pub fn pinned_node<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a str> {
     let pin = find_pin(state.services.get(&task.service_id)?, slot_key_of(task))?;
     state.nodes.contains_key(&pin.node_id).then_some(&pin.node_id)
@@ -31,7 +31,7 @@ pub fn is_available(state: &ClusterState, node: &Node, task: &Task) -> bool {
 
 /// Whether the next task in this slot is still pinned. For a global service, each node is a slot.
 pub fn is_pinned(state: &ClusterState, service: &Service, slot: SlotKey, now: Timestamp) -> bool {
-    // Tasks that ran in Docker Swarm have no start-up period.
+    // Count only tasks that Skep has started. Tasks that ran in Docker Swarm have a `startup_until` of 0.
     let has_started = |task: &Task| {
         task.startup_until != 0 && task.ran_at != 0 && (task.failed_at == 0 || now >= task.startup_until)
     };
@@ -53,9 +53,9 @@ pub(super) fn expire_pin(state: &mut ClusterState, service: &Service, slot: Slot
     }
 }
 
-/// Starts the service's start-up period, and returns its end. Call this when a task is assigned. The period
-/// is extended while hosts of the old swarm have not joined, because the service may need a task that waits
-/// for one of them.
+/// Begins the service's start-up period, and returns the time at which it ends. Call this when a task is
+/// assigned. The period is extended while some hosts of the old swarm have not joined, because the service
+/// may depend on a task that waits for such a host.
 pub(super) fn begin_startup(state: &mut ClusterState, service_id: &str, now: Timestamp) -> Timestamp {
     let Some(import) = state
         .services

@@ -189,8 +189,8 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
     })
 }
 
-/// Chooses the default subnet of the ingress network. Skips each /16 that overlaps the nodes' addresses or
-/// networks, and takes the last remaining /16 of the default pool.
+/// Chooses the default subnet of the ingress network: the last /16 of the default pool that does not overlap
+/// the nodes' addresses or networks.
 pub fn ingress_subnet(state: &ClusterState) -> String {
     let mut avoid: Vec<IpNet> = ranges_to_avoid(state).local.keys().copied().collect();
     avoid.extend(node_addresses(state).map(|(address, _)| IpNet::from(address)));

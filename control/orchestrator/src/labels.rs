@@ -37,7 +37,8 @@ pub fn flag(labels: &Labels, key: &str) -> Option<bool> {
     labels.get(key)?.parse().ok()
 }
 
-/// Reads a duration label. Returns `None` if the label is absent, invalid or a keyword.
+/// Reads a duration label. Returns `None` if the label is absent or invalid, or if its value is a keyword
+/// such as `never`.
 pub fn duration(labels: &Labels, key: &str) -> Option<Nanos> {
     parse_duration(key, labels.get(key)?)
 }

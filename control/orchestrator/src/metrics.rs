@@ -8,12 +8,12 @@ use skep_model::*;
 use crate::network::allow_list;
 use crate::state::ClusterState;
 
-/// These labels are set on the swarm, not on a service.
+/// The swarm labels for the listen address of the metrics, and for the networks that may read them.
 pub const LISTEN_LABEL: &str = "skep.metrics.listen";
 pub const ALLOW_LABEL: &str = "skep.metrics.allow";
 
-/// Docker Swarm uses TCP port 7946 between its nodes, but Skep uses only UDP port 7946. So the TCP port is
-/// free for metrics, and former Swarm hosts already have it open in their firewalls.
+/// The default TCP port of the metrics. Docker Swarm uses this port between its nodes, so former Swarm hosts
+/// already have it open in their firewalls. Skep uses only UDP port 7946, so the TCP port is free.
 pub const DEFAULT_PORT: u16 = 7946;
 /// By default, only private networks (RFC 1918, 6598, 4193) may read the metrics.
 pub const PRIVATE_NETWORKS: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";

@@ -7,8 +7,8 @@ use skep_model::*;
 use crate::labels;
 use crate::volume_data::bind_mounts;
 
-/// The value `binpack` fills one node after another, based on the tasks' reservations. The default is
-/// `spread`, as in Swarm.
+/// The label that selects the placement strategy. `binpack` fills one node after another, based on the tasks'
+/// reservations. The default is `spread`, as in Swarm.
 pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
 /// If this label is `true`, running tasks are moved when they are spread unevenly and another node has free
 /// capacity.

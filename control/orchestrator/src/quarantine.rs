@@ -8,8 +8,8 @@ use skep_model::*;
 
 use crate::shared_map::{self, Prefix, SharedMap};
 
-/// A freed address is reused within this time only as a last resort. The reason is that old flows, DNS caches
-/// and lagging nodes may still refer to the address.
+/// How long a freed address is quarantined. In this time it is reused only as a last resort, because old
+/// flows, DNS caches and lagging nodes may still refer to it.
 pub const QUARANTINE_PERIOD: Nanos = 120_000_000_000;
 /// How long an address stays reserved if its task may still be running on a node that is down. Swarm waits
 /// equally long before it gives up a lost task (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
@@ -47,7 +47,7 @@ impl Quarantine {
     }
 }
 
-/// A network's id and an address in that network. The subnet of a removed network has an empty id.
+/// A network's id and an address in that network. For the subnet of a removed network, the id is empty.
 type Key = (String, IpNet);
 
 impl shared_map::Key for Key {
@@ -66,7 +66,7 @@ impl shared_map::Key for (Timestamp, Key) {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QuarantinedAddresses {
     all: SharedMap<Key, Quarantine>,
-    /// The same keys, ordered by [`Quarantine::until`].
+    /// The keys of all quarantined addresses, ordered by [`Quarantine::until`].
     by_expiry: SharedMap<(Timestamp, Key), ()>,
 }
 

@@ -12,8 +12,9 @@ use skep_model::{Applied, Code, RequestId};
 
 use crate::errors::refuse;
 
-/// The maximum number of tracked proposers. A manager becomes a new proposer each time it starts. Above the
-/// limit, the least recently active proposer is evicted.
+/// The max number of proposers whose responses are cached. A proposer is a manager process, so a manager
+/// counts as a new proposer each time it starts. Above the limit, the least recently active proposer is
+/// evicted.
 const MAX_PROPOSERS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -12,8 +12,8 @@ use crate::backup::{Backup, BackupError};
 use crate::root_ca;
 use crate::state::ClusterState;
 
-/// Nodes and clients may have seen indexes that were written after the backup. The restored Raft log
-/// therefore skips this many indexes, so that no index or object version is used twice.
+/// The number of indexes that the restored Raft log skips. Nodes and clients may have seen indexes that were
+/// written after the backup, and no index or object version may be used twice.
 const INDEX_GAP: u64 = 1_000_000_000;
 
 #[derive(Clone, Debug)]
@@ -62,8 +62,8 @@ pub fn take_over(
     if cluster.next_level_since != 0 {
         cluster.next_level_since = now;
     }
-    // A swarm that was migrated from Docker Swarm has never run on Skep, so it needs no warning about the age
-    // of its data.
+    // If the state was migrated from Docker Swarm, it has never run on Skep, and needs no warning about the
+    // age of its data.
     if node.imported_role.take().is_some() {
         cluster.restored = None;
     }

@@ -10,8 +10,8 @@ use crate::labels;
 pub const DEADLINE_LABEL: &str = "skep.update.deadline";
 const DEFAULT_DEADLINE: Nanos = 600 * SECOND;
 
-/// This label limits how long the stop signal waits for a task's open connections. The wait begins once the
-/// task gets no new traffic.
+/// This label limits how long a stopping task may keep its open connections before it gets the stop signal.
+/// The time counts from when the task gets no new traffic.
 pub const DRAIN_LABEL: &str = "skep.drain";
 const DEFAULT_DRAIN: Nanos = 5 * SECOND;
 
@@ -51,7 +51,7 @@ pub fn deadline(service: &Service) -> Nanos {
     }
 }
 
-/// The longest time that the stop signal waits for a task's open connections.
+/// How long a stopping task may keep its open connections before it gets the stop signal.
 pub fn drain(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, DRAIN_LABEL).unwrap_or(DEFAULT_DRAIN)
 }
@@ -62,9 +62,9 @@ pub fn drain_for_move(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, DRAIN_LABEL).unwrap_or(SECOND)
 }
 
-/// Whether the service's tasks count as running only once they listen on a port. Two conditions must hold.
-/// The service has no health check, and it either publishes a TCP port or updates with `start-first`. The
-/// second condition exists because the tasks of other services might never listen.
+/// Whether the service's tasks count as running only once they listen on a port. This applies to a service
+/// without a health check that publishes a TCP port or updates with `start-first`. Other services are left
+/// out because their tasks might never listen.
 pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     let start_first = spec.update.is_some_and(|u| u.order() == UpdateOrder::StartFirst);
     let mut published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);

@@ -1,5 +1,5 @@
-//! Selects the root certificates that nodes trust and the root that signs. Handles rotations too
-//! (`docker swarm ca --rotate`).
+//! Selects the root certificates that nodes trust, and the root that signs new certificates. Takes a rotation
+//! in progress (`docker swarm ca --rotate`) into account.
 
 use ring::digest::{SHA256, digest as sha};
 use skep_model::Cluster;

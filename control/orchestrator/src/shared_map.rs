@@ -60,8 +60,8 @@ impl<K, V> SharedMap<K, V> {
         self.seek(|link| is_before(link.last_entry().0))
     }
 
-    /// Iterates from the first key whose prefix is at least `prefix`. Faster than [`Self::iter_from`],
-    /// because no key is read.
+    /// Iterates from the first key whose [`Prefix`] is at least `prefix`. Faster than [`Self::iter_from`],
+    /// because the search compares only prefixes, not whole keys.
     pub fn iter_from_prefix(&self, prefix: Prefix) -> Iter<'_, K, V> {
         self.seek(|link| link.last < prefix)
     }
@@ -125,7 +125,8 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
         self.get_mut(key).expect("the key was just inserted")
     }
 
-    /// Copies all shared tree nodes. Data that the values themselves share stays shared.
+    /// Iterates mutably over the values. This first copies every tree node that is shared with a clone. Data
+    /// that the values themselves share stays shared.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         let mut values = Vec::with_capacity(self.len);
         tree::values_mut(self.root.as_mut_slice(), &mut values);
@@ -152,8 +153,8 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
         Some(old.last_entry().1.clone())
     }
 
-    /// Runs `change` on a list that holds the root. Then adds or removes levels, so that the root has at
-    /// least two children or is a single entry.
+    /// Calls `change` with a list whose only element is the root, if there is one. Then adds or removes tree
+    /// levels, so that the new root has at least two children or is a single entry.
     fn modify_root<T>(&mut self, change: impl FnOnce(&mut Vec<Link<K, V>>) -> T) -> T {
         let mut top = Vec::from_iter(self.root.take());
         let result = change(&mut top);
@@ -175,8 +176,9 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
 }
 
 impl<K: Ord, T> SharedMap<K, Arc<T>> {
-    /// The keys whose objects differ, in order, each with its object in this map and its object in `new`.
-    /// Objects are compared by their addresses, so an object that was replaced by an equal one is listed too.
+    /// Lists the keys whose objects differ between this map and `new`, in order. Each key comes with its old
+    /// and its new object. Objects are compared by pointer, so an object that was replaced by an equal one is
+    /// listed too.
     pub fn changes_to<'a>(
         &'a self,
         new: &'a Self,
@@ -224,9 +226,9 @@ impl<K: Ord, T> SharedMap<K, Arc<T>> {
 pub type Projection<'a, K, V, T> = std::iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> &'a T>;
 
 pub struct Iter<'a, K, V> {
-    /// The links that are left in the current branch.
+    /// The child links of the current branch that have not been visited yet.
     links: &'a [Link<K, V>],
-    /// The remaining links of the ancestor branches. No element is empty.
+    /// The unvisited child links of each ancestor branch. No slice is empty.
     stack: Vec<&'a [Link<K, V>]>,
 }
 
@@ -273,7 +275,7 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
 thread_local! {
     /// How many entries this thread has iterated over, in all maps. Tests measure work by this number.
     pub static VISITS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
-    /// How many shared nodes this thread has skipped in comparisons.
+    /// How many tree nodes this thread has skipped in comparisons, because both maps shared them.
     static SKIPS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 

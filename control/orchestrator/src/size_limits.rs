@@ -15,9 +15,9 @@ use crate::errors::invalid;
 pub const MAX_TASKS: u64 = 100_000;
 /// The max total size of one service's tasks, in bytes. In a snapshot, each task has a copy of the spec.
 const MAX_TASKS_BYTES: u64 = 256 << 20;
-/// The max size of any change, in bytes. A log entry that does not fit into a message could never reach the
-/// other managers, and would block all later entries. The other half of the message is left for the entries
-/// that are sent in the same batch.
+/// The max size of any change, in bytes: half of the max message size. A log entry that does not fit into a
+/// message could never reach the other managers, and would block all later entries. The other half is left
+/// for the entries that are sent in the same batch.
 const MAX_CHANGE_BYTES: usize = MAX_MESSAGE_SIZE / 2;
 /// The max size of a node's report about itself or about one task, in bytes. Legitimate reports have a few
 /// KiB.

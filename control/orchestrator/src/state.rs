@@ -20,7 +20,7 @@ use skep_model::*;
 pub struct ClusterState {
     /// Raft index of the last entry that was applied.
     pub index: u64,
-    /// The swarm's own record. It is `None` until the first command has been applied.
+    /// The record of the swarm itself. `None` until the swarm has been initialized.
     pub cluster: Option<Arc<Cluster>>,
     pub nodes: Records<Node>,
     pub services: Table<Service>,
@@ -59,8 +59,8 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
-    /// The swarm's feature level, which selects the rules for commands ([`crate::feature_level`]). It is 0
-    /// before the first command.
+    /// The swarm's feature level, which selects the rules for applying commands ([`crate::feature_level`]).
+    /// It is 0 until the swarm has been initialized.
     pub fn level(&self) -> u32 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.level)
     }

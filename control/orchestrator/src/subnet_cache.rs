@@ -14,8 +14,8 @@ use crate::shared_map::Records;
 /// The reference count of each IP network.
 type Counts = Arc<BTreeMap<IpNet, usize>>;
 
-/// A cache that is derived from an earlier state, and never persisted. The result of [`SubnetCache::updated`]
-/// does not depend on which state that was.
+/// The parsed subnets and node addresses of some earlier `ClusterState`. The cache is never persisted.
+/// [`SubnetCache::updated`] gives the same result however old the cache is.
 #[derive(Clone, Default)]
 pub struct SubnetCache {
     nodes: Records<Node>,

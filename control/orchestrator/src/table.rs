@@ -17,10 +17,10 @@ pub enum By {
     Name,
     /// The id of a network that a task, a service or an attachment is on. Tasks that have ended are left out.
     Network,
-    /// The id of the node of a task or an attachment. For a volume, also the nodes that have or had its data.
+    /// The node id of a task or an attachment. A volume has this key for every node that has or had its data.
     Node,
-    /// The node id of a task that is assigned and has not ended. This key skips the old tasks, which are the
-    /// majority on a node.
+    /// The node id of a task that is assigned and has not ended. Unlike `Node`, this key leaves out ended
+    /// tasks, which are the majority on a node.
     LiveOn,
     /// The id of a task's service. For a volume, each entry of its `users`.
     Service,
@@ -46,20 +46,21 @@ pub enum By {
     Global,
     /// Marks a volume whose node has reported that it lacks the valid data.
     Unavailable,
-    /// Marks a volume whose data has left a node.
+    /// Marks a volume whose data was on another node earlier.
     Moved,
 }
 
 impl By {
-    /// Whether the index holds the objects themselves. That makes reading faster, but each change of an
-    /// object must then write to the index.
+    /// Whether the index stores the objects for this kind of key, and not only their ids. That makes reading
+    /// faster, but each change of an object must then write to the index.
     fn holds_objects(self) -> bool {
         self == By::Service
     }
 }
 
 pub trait Indexed: Clone {
-    /// The index keys of the object. A marker key has an empty text.
+    /// Returns the object's index keys. A key that only marks the object, such as [`By::Global`], has an
+    /// empty text.
     fn keys(&self) -> Vec<(By, Cow<'_, str>)>;
 }
 
@@ -84,7 +85,7 @@ impl shared_map::Key for Key {
 #[derive(Clone)]
 pub struct Table<T> {
     records: Records<T>,
-    /// The value is `Some` only if [`By::holds_objects`] is true for the key.
+    /// The secondary index. A value is `Some` only if [`By::holds_objects`] is true for its key.
     index: SharedMap<Key, Option<Arc<T>>>,
 }
 
@@ -112,7 +113,7 @@ impl<T: Indexed> Table<T> {
         found.filter(move |(key, _)| key.by == by && key.text == text)
     }
 
-    /// The objects with this mark, ordered by id.
+    /// The objects that have a marker key such as [`By::Global`], ordered by id.
     pub fn marked(&self, mark: By) -> impl Iterator<Item = &Arc<T>> + Clone {
         self.by(mark, "")
     }
@@ -182,8 +183,8 @@ fn hash(by: By, text: &str) -> u64 {
     hasher.finish()
 }
 
-/// An object that is being changed. The object is copied at the first write, so an object that is only read
-/// stays the same.
+/// A guard for modifying an object in a table. The object is copied at the first write, so an object that is
+/// only read is not replaced.
 pub struct Edit<'a, T: Indexed> {
     table: &'a mut Table<T>,
     id: String,

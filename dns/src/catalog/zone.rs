@@ -166,13 +166,13 @@ impl ZoneHandler for Zone {
         request: &Request,
         _: LookupOptions,
     ) -> (LookupControlFlow<AuthLookup>, Option<TSigResponseContext>) {
-        // The original name keeps its case, which some resolvers check.
+        // Use the name as the client spelled it, because some resolvers check its case in the response.
         let query = request.request_info().map(|info| info.query.original());
         let records = query.and_then(|query| self.records(query.name(), query.query_type()));
         (LookupControlFlow::Break(records), None)
     }
 
-    /// The zone is not signed.
+    /// Returns no NSEC records, because the zone is not signed with DNSSEC.
     async fn nsec_records(&self, _: &LowerName, _: LookupOptions) -> LookupControlFlow<AuthLookup> {
         LookupControlFlow::Break(Ok(AuthLookup::Empty))
     }

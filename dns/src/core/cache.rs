@@ -15,7 +15,8 @@ use hickory_proto::rr::RData;
 const MAX_AGE: Duration = Duration::from_secs(30);
 /// Max time that a negative answer (NXDOMAIN or no data) is cached.
 const MAX_NEGATIVE_AGE: Duration = Duration::from_secs(5);
-/// Answers with more records are not cached, so that the number of entries bounds the memory.
+/// The max number of records in a cached answer. With this limit, the number of entries bounds the cache's
+/// memory.
 const MAX_RECORDS: usize = 32;
 
 #[derive(Debug)]
@@ -87,7 +88,8 @@ impl Cache {
     }
 }
 
-/// Lowercases the name. Hashing ignores case anyway, but this also normalizes the stored key.
+/// Returns the cache key: the query with its name in lower case. Hashing ignores case anyway, but this also
+/// normalizes the stored key.
 fn key(query: &Query) -> Query {
     let mut key = query.clone();
     key.set_name(query.name().to_lowercase());

@@ -21,7 +21,8 @@ pub enum QueryKind {
     Aaaa,
     /// Every address, of either family.
     Any,
-    /// As in Swarm, a known name has no MX record. Mail for that name then goes to the container.
+    /// A query for mail servers. As in Swarm, a name in the table has no MX record, so mail for that name
+    /// goes to the container itself.
     Mx,
     /// A type that the table never holds, such as TXT or SOA. Such a query is forwarded even if the table has
     /// the name, because the name may also exist in public DNS.
@@ -58,8 +59,8 @@ pub fn lookup(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> L
     let Some(client) = table.clients.get(&client.to_canonical()) else {
         return LookupResult::Refused;
     };
-    // A container's own DNS server is queried from inside the container, so forwarding to it gives the
-    // container no extra access.
+    // An internal-only container may still use its `resolver`. That server is queried from inside the
+    // container's network namespace, so the container gets no extra access.
     let may_forward = !client.internal_only || client.resolver.is_some();
     let found = match query {
         TableQuery::Name {

@@ -14,7 +14,7 @@ const CLIENT_RATE: u64 = 500;
 /// Max full UDP responses per second to all clients of a /24 or /48. This stops an attacker from flooding a
 /// network by spoofing many of its addresses.
 const NETWORK_RATE: u64 = 5000;
-/// The burst size, in seconds' worth of the rate.
+/// The size of a token bucket, expressed as the seconds that it takes to fill.
 const BURST_S: u64 = 2;
 /// Max number of clients that are tracked.
 const MAX_CLIENTS: usize = 10_000;
@@ -53,8 +53,8 @@ impl Quota {
         }
     }
 
-    /// Charges a client's TCP quota for work that is worth `cost` queries. Returns false if the client has to
-    /// wait.
+    /// Takes `cost` queries from the client's TCP quota. Returns false if the quota is used up and the client
+    /// has to wait.
     pub fn spend(&mut self, client: Source, cost: u64, now: Duration) -> bool {
         self.connections.bucket(client, now).spend(cost)
     }

@@ -41,11 +41,11 @@ const CONNECTION_LIMITS: Limits = Limits {
     grace: Duration::ZERO,
 };
 const BACKLOG: i32 = 1024;
-/// A TLS handshake is charged as this many queries.
+/// The number of queries that a TLS handshake takes from the client's quota.
 const HANDSHAKE_COST: u64 = 5;
 /// How long a throttled connection waits before it checks its client's quota again.
 const THROTTLE_DELAY: Duration = Duration::from_millis(100);
-/// Ports below this one belong to servers.
+/// The lowest port that a client normally sends from. Lower ports belong to servers.
 const FIRST_CLIENT_PORT: u16 = 1024;
 
 /// A port could not be bound on an address.
@@ -59,7 +59,7 @@ pub struct BindError {
     pub source: io::Error,
 }
 
-/// The sockets of one address.
+/// The DNS sockets that are bound to one local address.
 pub struct Sockets {
     udp: std::net::UdpSocket,
     tcp: std::net::TcpListener,
@@ -253,8 +253,8 @@ impl Responder {
             Verdict::Truncate => truncated_reply(query)?,
             Verdict::Ignore => return None,
         };
-        // Send no FORMERR to a server port. After one forged datagram, this server and a server of another
-        // protocol would otherwise send each other errors forever.
+        // Send no FORMERR to a port that belongs to a server. Otherwise one forged datagram could make this
+        // server and a server of another protocol send each other errors forever.
         let may_loop = client.port() < FIRST_CLIENT_PORT && is_format_error(&reply);
         (!may_loop).then_some(reply)
     }

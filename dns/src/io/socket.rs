@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 
 use crate::table::ContainerResolver;
 
-/// The SO_MARK ("skdn") of queries that this server sends from inside a container's namespace. The rules
-/// there that redirect the container's queries to this server skip packets with this mark.
+/// The SO_MARK ("skdn") of queries that this server sends from inside a container's namespace. Firewall rules
+/// in that namespace redirect the container's queries to this server, but skip packets with this mark.
 pub const CONTAINER_QUERY_MARK: u32 = 0x736b_646e;
 
 /// A name server, and the network namespace from which it is queried.

@@ -24,8 +24,8 @@ pub const ERROR_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Max queries to handle in a row before yielding to other tasks.
 pub const BATCH_SIZE: usize = 64;
 
-/// Serves until `stop` is cancelled, then finishes the pending upstream queries. Only upstream queries get
-/// their own task, and admission control bounds their number.
+/// Serves queries until `stop` is cancelled, then finishes the pending upstream queries. Only queries that
+/// are forwarded upstream get their own async task, and [`PENDING_LIMITS`] bounds their number.
 pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, stop: CancellationToken) {
     let socket = Arc::new(socket);
     let mut pending = JoinSet::new();
@@ -38,7 +38,8 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
                 log_panic(done);
                 continue;
             }
-            // Limit the number of tasks. Evicted tasks must end before a flood can start more.
+            // Stop reading while there are too many tasks. An evicted query's task takes a moment to end, and
+            // a flood must not start more meanwhile.
             ready = socket.readable(), if pending.len() < 2 * PENDING_LIMITS.max_total => ready,
         };
         if let Err(error) = ready.and_then(|()| {

@@ -5,8 +5,8 @@
 //! a random id and a random mix of upper and lower case in the name make a response hard to forge (RFC 5452;
 //! draft-vixie-dnsext-dns0x20).
 //!
-//! If a container has its own DNS servers, its queries go to them. Those answers are not cached, because
-//! other containers may get other answers.
+//! If a container is configured with DNS servers of its own, its queries are forwarded to them. Those answers
+//! are not cached, because other containers may get other answers.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -26,13 +26,13 @@ use crate::table::ContainerResolver;
 
 /// Timeout for all attempts of one query together. It is below the 5 s after which glibc retries.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
-/// The timeout per server in each round. Every server is queried once per round.
+/// The timeout per server, for each round of attempts. A round queries every server once.
 const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(2000)];
-/// Timeout for a container's own DNS server. That server may first have to wait for one of its upstreams to
-/// time out (4 s for Docker's resolver).
+/// Timeout for a query to a [`ContainerResolver`]. That server may first have to wait for one of its
+/// upstreams to time out (4 s for Docker's resolver).
 const CONTAINER_RESOLVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limits for pending upstream queries. The grace period is one round, because a query without a response by
-/// then will probably never get one.
+/// Limits for pending upstream queries. The grace period before a query may be evicted is the first round's
+/// timeout. A query without a response by then will probably never get one.
 pub const PENDING_LIMITS: Limits = Limits {
     max_total: 512,
     max_per_client: 64,
@@ -172,7 +172,8 @@ impl Upstream {
     }
 }
 
-/// Queries a container's own server. That server has its own upstreams, and retries them itself.
+/// Queries a name server from inside a container's network namespace. That server has its own upstreams, and
+/// retries them itself.
 ///
 /// # Errors
 /// Fails if the server does not respond within [`CONTAINER_RESOLVER_TIMEOUT`].
@@ -199,8 +200,8 @@ fn is_final(message: &Message) -> bool {
 async fn exchange(target: Target<'_>, request: &Request) -> Result<Message, UpstreamError> {
     let server = target.address();
     let mut name = request.query().name().clone();
-    // Do not randomize the case inside a container. Nobody can spoof a response there, and Docker has matched
-    // names case-sensitively.
+    // Do not randomize the name's case for a query inside a container. Nobody can spoof a response there, and
+    // Docker's resolver has been known to match names case-sensitively.
     if matches!(target, Target::Host(_)) {
         name.randomize_label_case();
     }

@@ -9,7 +9,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// The mapped form of an IPv4 address.
+    /// Converts an IPv4 address to its IPv4-mapped form, `::ffff:a.b.c.d`.
     #[inline(always)]
     pub const fn v4(address_be: u32) -> Self {
         Self {
@@ -17,7 +17,7 @@ impl Address {
         }
     }
 
-    /// The IPv4 address, if it is one.
+    /// Returns the IPv4 address, or `None` if this is an IPv6 address.
     #[inline(always)]
     pub const fn to_v4(self) -> Option<u32> {
         if self.words_be[0] == 0 && self.words_be[1] == 0 && self.words_be[2] == 0xffff_u32.to_be() {
@@ -46,10 +46,11 @@ impl Address {
     }
 }
 
-/// The first node address inside the encrypted tunnel. No real network uses 240.0.0.0/4, so an outer address
-/// alone shows whether a packet belongs in the tunnel.
+/// The start of 240.0.0.0/4, the range of the nodes' addresses inside the encrypted tunnel. No real network
+/// uses this range, so the outer address of a VXLAN packet shows whether it belongs in the tunnel.
 pub const TUNNEL_ADDRESSES: u32 = 0xf000_0000;
-/// The outer address of a node that is unreachable because its tunnel has no key yet.
+/// A sentinel for the outer VXLAN address of a node that is unreachable, because the tunnel has no key for it
+/// yet.
 pub const UNREACHABLE_NODE: u32 = u32::MAX;
 
 /// Whether an outer address (host order) is inside the encrypted tunnel.

@@ -3,7 +3,8 @@
 
 macro_rules! drop_reasons {
     ($($(#[$doc:meta])* $name:ident = $value:literal, $text:literal;)*) => {
-        /// Index into the drop counters. Numbers are stable: they are pinned together with the map.
+        /// Why a packet was dropped. The number is the index into the drop counters. Numbers must not change,
+        /// because the pinned map outlives the programs.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u32)]
         pub enum DropReason { $($(#[$doc])* $name = $value,)* }
@@ -56,12 +57,14 @@ drop_reasons! {
     Martian = 32, "source or destination that no packet between hosts has";
     Land = 33, "packet from an address to itself";
     OverlappingFragment = 34, "fragment over the transport header of its first one";
-    /// The client retransmits the SYN after a second, and is then admitted.
+    /// The first SYN of a connection arrived during a SYN flood. The client retransmits the SYN after a
+    /// second, and is then admitted.
     SynFlood = 35, "first SYN of a connection during a SYN flood (clients send a second one, which is let in)";
-    /// A packet of an open TCP connection gets a reset. All other packets are dropped silently.
+    /// The client is not in the port's allow list. A packet of an open TCP connection gets a reset. All other
+    /// packets are dropped silently.
     NotAllowed = 36, "client that may not connect to the published port (skep.ingress.allow, skep ingress allow)";
     RouteTableFull = 37, "table of flow routes full (connections that are older than a scaling may end)";
-    /// The client retransmits the packet.
+    /// Too many packets needed a search for their flow's node. The client retransmits the packet.
     SearchLimit = 38, "too many packets of unknown flows just after a service changed";
     NoTunnel = 40, "encrypted network, and no key of the other node is known here";
     WrongWay = 41, "overlay packet of an encrypted network outside the tunnel, or the other way round";
@@ -70,7 +73,8 @@ drop_reasons! {
     NeighbourUnknown = 51, "IPv6 neighbour solicitation for an address nobody has";
     RouterClaim = 52, "IPv6 router advertisement or redirect from a container";
     NoWayOut = 53, "IPv6 from a container to its own host, or to an address to which the host has no route";
-    /// The node's stack would deliver the packet, because it has a route to every local container.
+    /// The packet is for a container's own address, but comes from outside its network. The node's stack
+    /// would deliver it, because it has a route to every local container.
     OtherNetwork = 54, "to a container's own address from outside of its network";
     NotForResolver = 55, "container to 169.254.1.53, but neither to DNS nor to the metrics";
 }

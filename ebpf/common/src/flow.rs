@@ -7,10 +7,13 @@
 //! endpoint contains the VIP of the task's service.
 //!
 //! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry
-//! only that tuple. To find the flow for a packet from the client, the program tries the task that the flow's
-//! row or the flow's route names. A client may connect from one source port to several nodes at once, and all
-//! these connections may reach one task. The later flow then gets a substitute client port
-//! ([`crate::hash::snat_port`]). Look-ups for packets from the client try that port as well.
+//! only that tuple. To build the key for a packet from the client, the program needs a task. It tries the
+//! task that the client's row in the load-balancing table names, or the task in the flow's route
+//! (`flow_route.rs`).
+//!
+//! A client may connect from one source port to several nodes at once, and all these connections may reach
+//! one task. The later flow then gets a substitute client port ([`crate::hash::snat_port`]). Look-ups for
+//! packets from the client try that port as well.
 
 use crate::Address;
 
@@ -32,26 +35,27 @@ pub struct FlowKey {
     pub server_port_be: u16,
 }
 
-/// A state bit. In `forward`, the client has finished the handshake or sent a datagram. In `reverse`, the
-/// task has responded.
+/// `forward`/`reverse` bit. In `forward`: the client has finished the handshake or sent a datagram. In
+/// `reverse`: the task has responded.
 pub const SEEN: u8 = 1;
 /// `forward`/`reverse` bit: this side has sent a FIN.
 pub const FIN: u8 = 2;
 /// `forward`/`reverse` bit: this side has sent a reset.
 pub const RST: u8 = 4;
-/// `forward` bit: a FIN or reset had a wrong sequence number. From then on only the exact number counts.
+/// `forward` bit: a FIN or reset had a wrong sequence number. From then on, a FIN or reset is accepted only
+/// with the exact number.
 pub const STRICT_SEQUENCE: u8 = 16;
 /// `forward` bit: a reset had a wrong sequence number, and the task has sent nothing since.
 pub const UNVERIFIED_RST: u8 = 32;
 /// `forward` bit: a FIN had an unexpected sequence number. That FIN is accepted once the task closes too.
 pub const UNVERIFIED_FIN: u8 = 64;
-/// `forward` bit: a UDP client sent again in a later second. A flow without responses, such as syslog, then
-/// counts as active.
+/// `forward` bit: a UDP client has kept sending beyond the flow's first second. The flow then counts as
+/// active even if it has no responses, as with syslog.
 pub const SUSTAINED: u8 = 128;
 
-/// `FlowValue::origin`: the client's packets arrived on an uplink of the return node.
+/// `FlowValue::origin`: the client's packets arrived on an uplink of the entry node (`return_node`).
 pub const ORIGIN_UPLINK: u8 = 1;
-/// `FlowValue::origin`: the client is the return node itself.
+/// `FlowValue::origin`: the client is a process on the entry node (`return_node`) itself.
 pub const ORIGIN_HOST: u8 = 2;
 
 /// `FlowValue::flags`: replies leave from the task's node.
@@ -73,7 +77,7 @@ pub struct FlowValue {
     pub forward: u8,
     pub reverse: u8,
     pub origin: u8,
-    /// `FLOW_` bits.
+    /// A combination of [`FLOW_DSR`] and [`FLOW_INGRESS`].
     pub flags: u8,
     /// The entry node of the client's last packet.
     pub return_node: u32,

@@ -1,11 +1,11 @@
-//! Flow routes. A flow is *displaced* if its task is not the first in the flow's row, usually because the
-//! service was scaled. The task's node announces each displaced flow to the nodes of that row, which store a
-//! route to the flow.
+//! Flow routes, which tell other nodes where an open flow is. A flow is *displaced* if its task is no longer
+//! first in the flow's row of the load-balancing table, usually because the service was scaled. The task's
+//! node announces each displaced flow to the nodes of that row, which store a route to the flow.
 
 use crate::{Address, PUBLISHED_V6, PublishedKey};
 
-/// EtherType of announcements (IEEE 802, local experimental 2). The MAC addresses hold a
-/// [`crate::MeshHeader`] whose `node` is the receiver. The payload is a list of [`Announcement`]s.
+/// The EtherType of frames that announce displaced flows (IEEE 802, local experimental 2). The MAC addresses
+/// hold a [`crate::MeshHeader`] whose `node` is the receiver. The payload is a list of [`Announcement`]s.
 pub const ETHERTYPE_ROUTES: u16 = 0x88b6;
 /// The max number of announcements in one frame. The frame fits into an encrypted tunnel over a link with an
 /// MTU of 1,280.
@@ -46,7 +46,8 @@ impl RouteKey {
     }
 }
 
-/// Value of `ROUTES`. A route is only a hint: the flow may have ended, and the task list may have changed.
+/// The value of `ROUTES`: the node and task that have a flow. A route is only a hint, because the flow may
+/// have ended and the task list may have changed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct RouteValue {
@@ -57,7 +58,7 @@ pub struct RouteValue {
     pub announced_s: u32,
 }
 
-/// States that a task on the sending node has a flow.
+/// A message that tells another node that a flow belongs to a task on the sending node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Announcement {

@@ -11,22 +11,23 @@ pub const MESH_MISS: u8 = 3;
 
 /// `MeshHeader::flags`: a floating IP was dialed.
 pub const MESH_INGRESS: u8 = 1;
-/// `MeshHeader::flags`: the dialed address serves only the ports that are published on it explicitly.
+/// `MeshHeader::flags`: the dialed address is a dedicated floating IP, which serves only the ports that are
+/// published on it explicitly.
 pub const MESH_DEDICATED: u8 = 2;
-/// `MeshHeader::flags`: the tasks or the nodes' health changed recently. Another node may have the flow
-/// without a route to it.
+/// `MeshHeader::flags`: the tasks or the nodes' health changed recently. The flow may be on another node,
+/// even if there is no route to it yet.
 pub const MESH_UNSETTLED: u8 = 4;
 
-/// The position in the entry node's search for a flow. Other nodes return the cursor unchanged, so the entry
-/// node needs no state.
+/// The progress of the entry node's search for the node that has a flow. The cursor travels with the packet.
+/// Other nodes return it unchanged, so the entry node needs no state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Cursor {
-    /// The low bits of a version of the entry node's task list.
+    /// The low bits of the version of the entry node's task list that is being searched.
     pub version: u16,
     /// The phase of the search. It is below 16.
     pub phase: u8,
-    /// The column of the row. It is below 16.
+    /// The column of the load-balancing row that the search has reached. It is below 16.
     pub column: u8,
 }
 
@@ -52,7 +53,7 @@ impl MeshHeader {
         }
     }
 
-    /// A reply from this node.
+    /// The header of a task's reply. `node` is the index of the task's node.
     #[inline(always)]
     pub fn reply(node: u32) -> Self {
         Self::new(MESH_REPLY, node)

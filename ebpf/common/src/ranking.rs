@@ -1,9 +1,9 @@
 //! Ranks a service's tasks for one row of a published port's table, by rendezvous hashing. All nodes must
 //! compute the same rows.
 //!
-//! A row has the best task of each of the [`COLUMNS`] best nodes. Draining tasks rank below all other tasks.
-//! The loader fills tables with rows. The eBPF programs compute a row if the port has no table, or if they
-//! need the row of an earlier version.
+//! A row lists [`COLUMNS`] tasks on different nodes: the best task of each of the best nodes. Draining tasks
+//! rank below all other tasks. The loader fills tables with rows. The eBPF programs compute a row themselves
+//! if the port has no table, or if they need the row of an earlier version of the task list.
 
 use crate::hash::weight;
 use crate::{COLUMNS, NO_TASK, Row, TASK_DRAINING, TaskValue};
@@ -49,7 +49,7 @@ pub struct Ranking {
 }
 
 impl Ranking {
-    /// Ranks all `candidates`. Their positions are their indexes.
+    /// Ranks all `candidates` for one row. A task's index is its position in the slice.
     #[cfg(feature = "user")]
     pub fn of(seed: u64, row: u32, candidates: &[Candidate]) -> Self {
         let mut ranking = Self::default();
@@ -88,8 +88,8 @@ impl Ranking {
         if carried.score <= self.columns[COLUMNS - 1].score {
             return;
         }
-        // An insertion sort that ends at the column of the task's node, so that the node's worse task drops
-        // out.
+        // Insert the task in sorted order. Stop at a column that has a task of the same node, so that only
+        // the better of the two stays.
         for column in &mut self.columns {
             let previous = *column;
             if carried.score > previous.score {
@@ -116,8 +116,8 @@ impl Ranking {
         column_of(&self.columns, column).map_or(0, |column| column.node)
     }
 
-    /// Returns the version, at most `version`, in which this task record may have made a node leave the row.
-    /// Returns 0 if there is no such version. `self` must be the complete ranking at `version`.
+    /// Returns the version of the task list in which `task` may have caused a node to leave this row, or 0 if
+    /// there is none. The result is at most `version`. `self` must be the complete ranking at `version`.
     ///
     /// A node leaves a row when its own task is retired, or when a new task pushes it out of a full row.
     #[inline(always)]
@@ -137,8 +137,9 @@ impl Ranking {
     }
 }
 
-/// Like `columns.get(index)`. The compiler may check one copy of a narrow index and use another, and the
-/// verifier of Linux 6.1 does not link the two. The volatile read leaves only one copy.
+/// Like `columns.get(index)`, but accepted by the verifier of Linux 6.1. The compiler may bounds-check one
+/// copy of a narrow index and use another, and that verifier does not link the two. The volatile read leaves
+/// only one copy.
 #[inline(always)]
 pub fn column_of<T>(columns: &[T; COLUMNS], index: usize) -> Option<&T> {
     // SAFETY: a reference is valid for reads.

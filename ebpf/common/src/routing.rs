@@ -1,8 +1,8 @@
 //! Map entries for traffic that is not between two endpoints. This is traffic between a container and its
 //! host, and traffic through a container that acts as a router.
 
-/// `HOST_ALIASES`: an endpoint's address in the subnet of `docker_gwbridge`. The entry is stored under both
-/// addresses.
+/// The value of `HOST_ALIASES`: an endpoint's address, and its alias in the subnet of `docker_gwbridge`. The
+/// entry is stored under both addresses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct HostAliasValue {
@@ -21,7 +21,7 @@ pub struct HostAliasValue {
 /// The max number of networks that one endpoint routes for.
 pub const MAX_ROUTED_NETWORKS: usize = 16;
 
-/// `ROUTERS`: the IPv4 networks that an endpoint routes for (`skep.network.sources`).
+/// The value of `ROUTERS`: the IPv4 networks for which an endpoint acts as a router (`skep.network.sources`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct RouterValue {

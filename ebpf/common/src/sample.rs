@@ -7,7 +7,7 @@ use crate::Address;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Sample {
-    /// All zeros if the packet was dropped before its headers were parsed.
+    /// The source address. All zeros if the packet was dropped before its headers were parsed.
     pub source: Address,
     pub destination: Address,
     /// The task behind a virtual IP or a published port. All zeros if no task was selected.

@@ -1,7 +1,6 @@
-//! Types and constants for the sockets of a node's own processes, shared by kernel and user space. They
-//! define a socket's list of dialed addresses, and the mark on the agent's sockets. They also define the
-//! placeholder addresses that represent dedicated floating IPs. `ebpf/programs/src/sockets.rs` has the
-//! rules.
+//! Types and constants that let a node's own processes reach published ports. They define the destinations
+//! that a socket has dialed, the mark on the agent's sockets, and the placeholder addresses that stand for
+//! dedicated floating IPs. `ebpf/programs/src/sockets.rs` has the rules.
 
 use crate::Address;
 
@@ -20,7 +19,8 @@ pub struct Dialed {
     pub used: u16,
 }
 
-/// `DIALED`: socket-local storage, which the kernel frees with the socket.
+/// The value of `DIALED`: a socket's recent destinations. This is socket-local storage, which the kernel
+/// frees with the socket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct DialedValue {
@@ -29,9 +29,9 @@ pub struct DialedValue {
     pub next: u32,
 }
 
-/// The range of placeholder addresses. Each represents one dedicated floating IP in the node's own
-/// traffic, and is never routed outside the mesh. The range avoids the upper half of 169.254.0.0/16, which
-/// cloud services use.
+/// The range of placeholder addresses. When the node's own processes dial a dedicated floating IP, a
+/// placeholder stands for that address. It is never routed outside the mesh. The range avoids the upper half
+/// of 169.254.0.0/16, which cloud services use.
 pub const PLACEHOLDERS: [u8; 4] = [169, 254, 2, 0];
 pub const PLACEHOLDERS_PREFIX: u8 = 23;
 /// The number of placeholder addresses.

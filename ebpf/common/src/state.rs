@@ -1,9 +1,9 @@
 //! Decides when a TCP or UDP flow counts as established or closed, and when an idle flow expires. Also
 //! decides which table holds a flow before it is established.
 //!
-//! Anybody can send a packet with an outside client's address. So an outside client's packet counts only if
-//! it has a sequence number that a forger cannot know. A task's packets always count, because the task's node
-//! has checked the sender.
+//! Anybody can forge a packet with an outside client's address. So an outside client's packet changes the
+//! flow's state only if it has a sequence number that a forger cannot know. A task's packets are always
+//! trusted, because the task's node has checked the sender.
 
 use crate::{FIN, FLOW_VIP, FlowValue, RST, SEEN, STRICT_SEQUENCE, UNVERIFIED_FIN, UNVERIFIED_RST};
 
@@ -13,8 +13,8 @@ pub const TCP_SYN: u8 = 2;
 pub const TCP_RST: u8 = 4;
 pub const TCP_ACK: u8 = 16;
 
-/// `FlowValue::sequence` follows the client's data in steps of this many bytes, so that few packets write to
-/// the flow.
+/// `FlowValue::sequence` is updated only after this many bytes of the client's data, so that few packets
+/// write to the flow.
 const SEQUENCE_STEP: u32 = 1 << 16;
 /// How far a client's FIN or reset may be ahead of `FlowValue::sequence`. This covers one step plus
 /// unacknowledged data.
@@ -66,7 +66,8 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) ->
     if segment.flags & TCP_ACK == 0 || flow.reverse & SEEN == 0 || !acknowledges_syn {
         return false;
     }
-    // Any earlier reset was forged, or was the task's response to a forged packet.
+    // The handshake is complete, so clear any earlier reset. It was forged, or was the task's response to a
+    // forged packet.
     flow.forward = SEEN | end;
     flow.reverse &= !RST;
     flow.sequence = segment.sequence;
@@ -112,19 +113,19 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
         return;
     }
     if segment.flags & TCP_SYN != 0 {
-        // The flow may be left from an earlier connection whose end was not seen.
+        // Start afresh on a SYN-ACK. The entry may be left from an earlier connection whose end was not seen.
         flow.forward = 0;
         flow.reverse = SEEN;
         flow.sequence = segment.sequence.wrapping_add(1);
         return;
     }
-    // A task sends data only after it has accepted the client's handshake, for example through an earlier SYN
-    // cookie.
+    // Data from the task shows that it has accepted the client's handshake, for example through an earlier
+    // SYN cookie.
     if !is_established(flow) && !segment.has_data && closes(segment) == 0 {
         return;
     }
-    // A valid FIN can look wrong, for example far ahead at the end of a fast upload, and the client does not
-    // repeat it.
+    // Accept the client's unverified FIN once the task closes too. A valid FIN can look wrong, for example
+    // far ahead at the end of a fast upload, and the client does not repeat it.
     let both_close = if flow.forward & UNVERIFIED_FIN != 0 {
         closes(segment)
     } else {
@@ -138,7 +139,8 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
     } else if reverse & FIN == 0 && (is_changed || needs_update(flow, segment.acknowledged)) {
         flow.sequence = segment.acknowledged;
     }
-    // Packets of the client may change `forward` on another CPU at this moment.
+    // Write only if the value differs, because packets of the client may change `forward` on another CPU at
+    // this moment.
     if forward != flow.forward {
         flow.forward = forward;
     }
@@ -153,8 +155,9 @@ pub const fn is_closed(value: &FlowValue) -> bool {
     (value.forward & FIN != 0 && value.reverse & FIN != 0) || (value.forward | value.reverse) & RST != 0
 }
 
-/// How far the client's acknowledgement may lag behind the task's FIN, and the max length of the FIN's
-/// segment, in bytes.
+/// The window around the task's FIN in which [`acknowledges_close`] accepts an acknowledgement, in bytes.
+/// `MAX_BEHIND` is how far the acknowledgement may lag. `MAX_LAST_SEGMENT` is the max length of the segment
+/// with the FIN.
 const MAX_BEHIND: u32 = 1 << 24;
 const MAX_LAST_SEGMENT: u32 = 1 << 20;
 
@@ -213,13 +216,13 @@ pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
     let either = value.forward | value.reverse;
     match protocol {
         TCP if either & RST != 0 => 10,
-        // This timeout covers the task's TIME_WAIT. Meanwhile, a colliding flow of the client gets a SNAT
-        // port.
+        // Keep a closed flow for the task's TIME_WAIT. Meanwhile, a colliding flow of the same client gets a
+        // SNAT port.
         TCP if is_closed(value) => 60,
         TCP if !is_established(value) => 30,
         TCP if either & FIN != 0 => 300,
-        // A task does not respond to a reset outside of its window, so the flow must outlive the two hours of
-        // TCP's keepalive.
+        // The reset may be forged. A task does not respond to a reset outside of its window, so keep the flow
+        // for longer than the two hours of TCP's keepalive.
         TCP if either & UNVERIFIED_RST != 0 => 3 * 3600,
         TCP => 24 * 3600,
         _ if value.reverse & SEEN != 0 => 120,

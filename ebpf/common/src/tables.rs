@@ -16,12 +16,14 @@ pub const UPLINK_V6: u32 = 2;
 /// The slot of `PROGRAMS` for packets that `from_uplink` has decapsulated.
 pub const OVERLAY: u32 = 3;
 
-/// The size of `HEARD` (2 MiB) and `KNOWN` (256 KiB). A SYN is remembered for a second at 400,000 SYNs per
-/// second.
+/// The number of buckets in the two maps that defend against SYN floods: `HEARD` (recent SYNs, 2 MiB) and
+/// `KNOWN` (verified clients, 256 KiB). At 400,000 SYNs per second, a SYN is remembered for a second.
 pub const SYN_BUCKETS: u32 = 1 << 16;
-/// The size of `OPENED` (128 KiB). The senders in one bucket share a quota.
+/// The number of buckets in `OPENED` (128 KiB), the map that counts new UDP flows. The senders in one bucket
+/// share a quota.
 pub const SENDER_BUCKETS: u32 = 1 << 14;
-/// The number of slots in `BULK`. Several streams may share a slot.
+/// The number of slots in `BULK`, the map that records when each VXLAN stream last had a large packet.
+/// Several streams may share a slot.
 pub const BULK_SLOTS: u32 = 4096;
 /// The EtherType of overlay path tests (IEEE 802, local experimental). The programs pass these packets to the
 /// stack, where the agent receives them.
@@ -29,20 +31,22 @@ pub const ETHERTYPE_TEST: u16 = 0x88b5;
 /// The first payload bytes of a datagram that tests whether a node can send with another node's source
 /// address.
 pub const FOREIGN_MAGIC: [u8; 4] = *b"skef";
-/// The IP length of such a datagram, in bytes. `FOREIGN` queues the datagrams for user space.
+/// The IP length of a test datagram that begins with [`FOREIGN_MAGIC`], in bytes. The map `FOREIGN` queues
+/// these datagrams for user space.
 pub const FOREIGN_LENGTH: usize = 72;
-/// The payload of an echo packet (as in BFD). It is sent to the probe port of a silent node, whose data plane
-/// reflects it.
+/// The payload of an echo packet (as in BFD). It is sent to the probe port of a node whose agent does not
+/// respond. That node's data plane sends the packet back.
 pub const ECHO_PAYLOAD: [u8; 4] = *b"skek";
 
-/// Value of `MARKS`: the node is dead, and its flows are lost.
+/// A node's status in the map `MARKS`: the node is dead, and its flows are lost.
 pub const MARK_GONE: u32 = 1;
-/// Value of `MARKS`: the node's agent is down, but its kernel still forwards. Existing flows continue, and
-/// new flows prefer other nodes.
+/// A node's status in the map `MARKS`: the node's agent is down, but its kernel still forwards. Existing
+/// flows continue, and new flows prefer other nodes.
 pub const MARK_SILENT: u32 = 2;
-/// How long a node counts as recovering after its mark is cleared, in seconds. Flows that opened during the
-/// mark are on other nodes, and may not have routes yet. A value of `MARKS` above [`MARK_SILENT`] is the end
-/// of this period, in seconds of CLOCK_MONOTONIC.
+/// How long a node counts as recovering after it was marked as dead or silent, in seconds. Flows that opened
+/// while it was marked are on other nodes, and may not have routes yet.
+///
+/// A value in `MARKS` above [`MARK_SILENT`] is the end of this period, in seconds of CLOCK_MONOTONIC.
 pub const RECOVERY_TIME_S: u32 = SETTLE_TIME_S;
 
 /// The node's configuration. The loader writes it into the programs' read-only data.
@@ -57,16 +61,18 @@ pub struct Config {
     pub mesh_vni_forwarded: u32,
     pub resolver_be: u32,
     pub mesh_address_be: u32,
-    /// MAC address of the node's end of its own veth pair.
+    /// The MAC address of the veth interface through which the node itself sends and receives routing mesh
+    /// traffic.
     pub host_mac: [u8; 6],
-    /// The ports for traffic between nodes: TCP for the managers, and UDP for the probes and the data path.
+    /// The managers' TCP port. The next fields are the UDP ports for probes and for the data path.
     pub control_port_be: u16,
     pub probe_port_be: u16,
     pub data_port_be: u16,
 }
 
-/// `INTERFACES`, by ifindex and [`KEY_V6`]. The entry duplicates data from `SOURCES` and `NETWORKS`, so that
-/// most packets need only one look-up.
+/// The value of `INTERFACES`, which describes a container's interface. The key is the ifindex, with
+/// [`KEY_V6`] for IPv6. The entry duplicates data from `SOURCES` and `NETWORKS`, so that most packets need
+/// only one look-up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct InterfaceValue {
@@ -77,8 +83,8 @@ pub struct InterfaceValue {
     pub vip: Address,
     /// A copy of the `NETWORKS` entry for `network`.
     pub network_config: NetworkValue,
-    /// The VNI of the address `ingress`, at which the container receives mesh flows. Both fields are zero if
-    /// the container has no such address.
+    /// The VNI of the network on which the container receives routing mesh flows. `ingress` is its address
+    /// there. Both fields are zero if the container has no such address.
     pub ingress_network: u32,
     /// The last four bytes of the container's MAC address on this interface. See [`crate::mac_with_tail`].
     pub mac_tail: u32,
@@ -97,13 +103,13 @@ pub struct SourceKey {
 #[repr(C)]
 pub struct SourceValue {
     pub network: u32,
-    /// The VIP of the address's service. It is kept while the task drains.
+    /// The VIP of the service that the source address belongs to. It is kept while the task drains.
     pub vip: Address,
 }
 
 /// `NetworkValue::flags`: the network has no external connectivity.
 pub const NETWORK_INTERNAL: u32 = 1;
-/// `NetworkValue::flags`: mesh flows are translated into this network.
+/// `NetworkValue::flags`: this is an ingress network, on which tasks receive routing mesh flows.
 pub const NETWORK_INGRESS: u32 = 2;
 /// `NetworkValue::flags`: the network has several subnets. An address outside `subnet` belongs to it if it is
 /// in `ENDPOINTS`.
@@ -123,7 +129,7 @@ pub struct NetworkValue {
     pub flags: u32,
 }
 
-/// `ENDPOINTS`: the container addresses and VIPs of each network.
+/// The key of `ENDPOINTS`, which lists the container addresses and VIPs of each network.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct EndpointKey {
@@ -155,7 +161,7 @@ pub struct EndpointValue {
     pub vip: Address,
 }
 
-/// `BACKENDS`: the backends of a VIP, in consecutive slots.
+/// The key of `BACKENDS`, which lists the backends of each VIP in consecutive slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct BackendKey {
@@ -183,8 +189,8 @@ pub struct NodeValue {
     pub encrypted_mtu: u32,
     /// The node's address inside the encrypted tunnel; 0 if unknown.
     pub tunnel_be: u32,
-    /// The outer address for an encrypted routing mesh: `tunnel_be` or [`crate::UNREACHABLE_NODE`]. 0 means
-    /// that the mesh uses `underlay`.
+    /// The outer address for routing mesh packets to the node, if the mesh is encrypted: `tunnel_be` or
+    /// [`crate::UNREACHABLE_NODE`]. 0 means that the mesh is not encrypted and uses `underlay`.
     pub mesh_be: u32,
 }
 
@@ -224,15 +230,15 @@ pub struct HolderValue {
 /// the agent is down and may have missed a failover, so replies use the flow's entry node instead.
 pub const HOLDER_TTL_S: u32 = 5;
 
-/// The valid lifetime of a floating IP on its interface. The stack may keep the address this long after
-/// the lease ends.
+/// The `valid_lft` of a floating IP on its interface, in nanoseconds. The kernel may keep the address for
+/// this long after the lease ends.
 pub const ADDRESS_LIFETIME_NS: u64 = 10_000_000_000;
 
 /// `LOCAL_ADDRESSES`: the addresses, besides loopback, at which the node's own sockets reach published ports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct LocalAddressValue {
-    /// The translated destination.
+    /// The address to which a socket's destination is translated if it dials this local address.
     pub placeholder_be: u32,
     /// 1 if outside clients also reach published ports at this address. 0 for a bridge's address, for
     /// example.
@@ -246,7 +252,8 @@ pub const PUBLISHED_V6: u16 = 1 << 8;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct PublishedKey {
-    /// All zeros matches the node's addresses and all floating IPs that are not dedicated.
+    /// The dedicated floating IP. All zeros stands for the node's own addresses and for all floating IPs that
+    /// are not dedicated.
     pub address: Address,
     pub protocol: u16,
     pub port_be: u16,
@@ -266,13 +273,14 @@ pub struct PublishedValue {
     pub network: u32,
     pub algorithm: u32,
     pub target_port_be: u16,
-    /// The number of retired records, which follow the current tasks in `TASKS`.
+    /// The number of retired task records, which describe earlier versions of the list. They follow the
+    /// current tasks in `TASKS`.
     pub retired: u16,
     /// Bits of [`published`].
     pub flags: u32,
-    /// The time of the last change of the tasks or the affinity, in units of 1/[`VERSIONS_PER_S`] s of
-    /// CLOCK_MONOTONIC. Each change gets a higher version. 0: the port has never changed. Versions of
-    /// different nodes are not comparable.
+    /// The version of the port's tasks and affinity, or 0 if they have never changed. It is the time of the
+    /// last change, in units of 1/[`VERSIONS_PER_S`] s of CLOCK_MONOTONIC. Each change gets a higher version.
+    /// Versions of different nodes are not comparable.
     pub version: u32,
     /// The set in `ALLOWED` that a client must be in, or 0 if everybody may connect.
     pub allowed: u32,
@@ -292,8 +300,9 @@ pub const NO_ROWS: u32 = u32::MAX;
 
 /// The resolution of [`PublishedValue::version`]. 32 bits last for 17 years of uptime.
 pub const VERSIONS_PER_S: u32 = 8;
-/// How long after a change a displaced flow may lack a route, in seconds. This covers several lost
-/// announcements, and the time until the managers give up on a node whose agent is down.
+/// How long after a change of the task list other nodes may still lack a route to a displaced flow
+/// (`flow_route.rs`), in seconds. This covers several lost announcements, and the time until the managers
+/// give up on a node whose agent is down.
 pub const SETTLE_TIME_S: u32 = 60;
 
 /// Whether the change that created `version` is less than [`SETTLE_TIME_S`] old.
@@ -320,7 +329,8 @@ pub mod published {
     pub const WAS_PASSED: u32 = 32;
 }
 
-/// `ALLOWED`: prefixes of clients' addresses, by set. See [`PublishedValue::allowed`].
+/// The key of `ALLOWED`: one allowed prefix of client addresses, in a numbered set. See
+/// [`PublishedValue::allowed`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct AllowedKey {
@@ -330,16 +340,17 @@ pub struct AllowedKey {
 }
 
 impl AllowedKey {
-    /// Bits of the whole key.
+    /// The length of the whole key, in bits.
     pub const BITS: u32 = 8 * size_of::<Self>() as u32;
 }
 
 /// The number of tasks in a row. Each is on a different node, so a row survives the loss of three nodes.
 pub const COLUMNS: usize = 4;
-/// An empty column.
+/// The value of a row's column that has no task.
 pub const NO_TASK: u16 = u16::MAX;
 
-/// `ROWS`: indexes of tasks relative to `tasks_base`, in order of preference.
+/// One row of a load-balancing table in `ROWS`. It lists task indexes, relative to `tasks_base`, in order of
+/// preference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
 pub struct Row {
@@ -349,8 +360,9 @@ pub struct Row {
 /// `TaskValue::flags`: the task keeps its flows, but gets no new ones.
 pub const TASK_DRAINING: u32 = 1;
 
-/// `TASKS`: one list for each service and address family. The current tasks come first, sorted by
-/// `task_hash`. They are followed by *retired* records, which describe recent versions of the list.
+/// A record in `TASKS`. That map has one list of tasks for each service and address family. The current tasks
+/// come first, sorted by `task_hash`. They are followed by *retired* records, which describe recent versions
+/// of the list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C)]
 pub struct TaskValue {
@@ -358,9 +370,10 @@ pub struct TaskValue {
     pub address: Address,
     pub node: u32,
     pub flags: u32,
-    /// The first version that has this record.
+    /// The first version of the task list that has this record.
     pub since: u32,
-    /// The first version that no longer has this record; [`TaskValue::CURRENT`] if it is not retired.
+    /// The first version of the task list that no longer has this record; [`TaskValue::CURRENT`] if the
+    /// record is not retired.
     pub until: u32,
 }
 
@@ -375,8 +388,8 @@ impl TaskValue {
 
 /// The capacity of `ROWS`, for all tables together (4 MiB). Tables are only an optimization: see [`NO_ROWS`].
 pub const MAX_ROWS: u32 = 1 << 19;
-/// The capacity of `TASKS` (10 MiB). It fits a full ingress network (/16) in both address families twice,
-/// because a new list is written beside the old one.
+/// The capacity of `TASKS` (10 MiB). A full ingress network (/16) in both address families needs half of it.
+/// The other half is needed because a new list is written beside the old one.
 pub const MAX_TASKS: u32 = 1 << 18;
 /// The capacity of `PUBLISHED`. The managers accept 40,000 ports
 /// (`control/orchestrator/src/network/ports.rs`), and each has up to two entries.

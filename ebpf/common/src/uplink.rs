@@ -1,13 +1,13 @@
 //! Map entries that describe the interfaces through which clients reach the node.
 
-/// Packets arrive without an Ethernet header, as on tun, WireGuard and PPP devices.
+/// Uplink flag: packets arrive without an Ethernet header, as on tun, WireGuard and PPP devices.
 pub const UPLINK_RAW_IP: u16 = 1;
 /// The interface is a bridge. Its program handles only ARP.
 pub const UPLINK_BRIDGE: u16 = 2;
 /// The interface is a port of a bridge. Its program handles only IP packets for the bridge's MAC address.
 pub const UPLINK_BRIDGE_PORT: u16 = 4;
-/// Other nodes are not expected on this interface, so packets with their source addresses get no special
-/// trust.
+/// Uplink flag: other nodes are not expected on this interface, so packets with their source addresses get no
+/// special trust.
 pub const UPLINK_SECONDARY: u16 = 8;
 /// A default route leads out of this interface.
 pub const UPLINK_DEFAULT_ROUTE: u16 = 16;

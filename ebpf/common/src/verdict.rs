@@ -19,7 +19,7 @@ pub const REDIRECT_PLAIN: u32 = 3;
 /// A value of `cb[1]`: the packet left through the VXLAN device.
 pub const REDIRECT_TUNNEL: u32 = 4;
 
-/// Slots of the counter map: received, passed, redirected, dropped.
+/// The number of slots in the counter map. They count received, passed, redirected and dropped packets.
 pub const COUNTER_SLOTS: u32 = 4;
 /// The number of slots in the drop map. There are more slots than reasons, so that a new reason needs no new
 /// map.

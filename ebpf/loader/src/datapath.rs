@@ -1,8 +1,13 @@
 //! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and
-//! read its counters. `attachments` attaches and upgrades the programs, `publish` writes published ports, and
-//! `flows` counts and expires flows. `liveness` records dead nodes and the active nodes of floating IPs.
-//! `sockets` serves local processes, and `watch` samples packets for `skep flows`. `routes` announces
-//! displaced flows.
+//! read its counters.
+//!
+//! - `attachments` attaches and upgrades the programs.
+//! - `publish` writes published ports.
+//! - `flows` counts and expires flows.
+//! - `liveness` records dead nodes, and the active node of each floating IP.
+//! - `sockets` lets local processes reach published ports.
+//! - `watch` samples packets for `skep flows`.
+//! - `routes` announces flows that are not on the node that their hash selects.
 
 mod attachments;
 mod flows;
@@ -98,18 +103,19 @@ pub struct Datapath {
     constants: Config,
     build: Build,
     attached: BTreeSet<AttachPoint>,
-    /// The hook in use. It may differ from `requested_hook` during an upgrade.
+    /// The kernel hook (tcx or clsact) in use. It may differ from `requested_hook` during an upgrade.
     hook: Hook,
     requested_hook: Hook,
-    /// The groups of socket programs for which this build is attached.
+    /// The groups of socket programs that are attached and come from this build.
     sockets: BTreeSet<Group>,
-    /// The pin directories of other layouts.
+    /// The directories in which builds with another map layout have pinned their maps and links.
     older: Vec<PathBuf>,
-    /// The layout whose programs keep forwarding until the first sync has filled the new maps.
+    /// The previous map layout, during an upgrade. Its programs keep forwarding until the first sync has
+    /// filled the new maps.
     previous: Option<PreviousLayout>,
     /// The task lists and rows in the kernel. This is empty after a restart, so the first sync rewrites them.
     written: ArrayContents,
-    /// Lets a [`Watch`] detect that this value was dropped.
+    /// A token whose weak references let a [`Watch`] detect that this `Datapath` was dropped.
     alive_token: Arc<()>,
 }
 
@@ -123,9 +129,8 @@ impl fmt::Debug for Datapath {
 }
 
 impl Datapath {
-    /// Loads the programs, or takes over the programs and maps that an earlier agent pinned. Maps are left
-    /// unchanged. Programs of the same build and constants are left unchanged too. Other programs are
-    /// replaced in place.
+    /// Loads the programs, or takes over the programs and maps that an earlier agent pinned. Pinned maps are
+    /// left unchanged. A pinned program is replaced in place, unless it has the same build and constants.
     ///
     /// # Errors
     /// See [`DatapathError`]. Programs that are already pinned keep forwarding.

@@ -23,19 +23,21 @@ pub struct DatapathConfig {
     /// The VXLAN device for encrypted networks; 0 if there is none. Its socket is reachable only through the
     /// WireGuard device.
     pub tunnel_ifindex: u32,
-    /// The index of `skep1`, the end of the node's own veth pair to which `from_host` is attached.
+    /// The interface index of `skep1`. This is the end of the node's own veth pair to which the program
+    /// `from_host` is attached.
     pub host_ifindex: u32,
-    /// The index of `skep0`, the end of that veth pair that the node's stack uses.
+    /// The interface index of `skep0`. This is the end of the node's own veth pair that the node's network
+    /// stack uses.
     pub host_peer_ifindex: u32,
-    /// This node's committed index.
+    /// This node's index, as assigned by the managers.
     pub node_index: u32,
-    /// VNI of mesh packets on their first hop.
+    /// The VNI of routing mesh packets on their first hop.
     pub mesh_vni: u32,
-    /// VNI of mesh packets that were forwarded once already.
+    /// The VNI of routing mesh packets that were already forwarded once.
     pub mesh_vni_forwarded: u32,
     /// The address of the node's DNS resolver. Containers can always reach its DNS port.
     pub resolver: Ipv4Addr,
-    /// The link-local address that represents this node's published ports in the node's own traffic.
+    /// The link-local address to which the node's own connections to published ports are redirected.
     pub mesh_address: Ipv4Addr,
     /// The TCP port of the managers. Containers cannot reach it.
     pub control_port: u16,
@@ -51,8 +53,8 @@ pub struct DatapathConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tables {
     pub nodes: Vec<NodeEntry>,
-    /// The public addresses of nodes behind NAT, with their indexes. `nodes` may have the local addresses
-    /// instead.
+    /// Maps the public address of each node behind NAT to the node's index. `nodes` may list that node's
+    /// private address instead.
     pub node_aliases: BTreeMap<IpAddr, u32>,
     pub uplinks: Vec<UplinkEntry>,
     /// The node's addresses other than loopback and those of its uplinks. Local sockets reach published ports
@@ -81,11 +83,12 @@ pub struct GwbridgeEntry {
     pub mac: [u8; 6],
     /// The host's address on the bridge, with the prefix length of the subnet.
     pub address: Ipv4Net,
-    /// Maps the address of a local endpoint to its alias in the bridge's subnet.
+    /// Maps the address of each local endpoint to its alias: the address in the bridge's subnet under which
+    /// the host sees it.
     pub aliases: BTreeMap<Ipv4Addr, Ipv4Addr>,
 }
 
-/// An endpoint that routes for other networks.
+/// An endpoint whose container acts as a router for other networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouterEntry {
     pub vni: u32,
@@ -98,8 +101,8 @@ pub struct RouterEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IngressEntry {
     pub address: IpAddr,
-    /// The interface on which this node answers ARP while it is the address's active node. 0 if the node
-    /// cannot become active.
+    /// The interface on which this node answers ARP for the floating IP while it holds the lease. 0 if the
+    /// node cannot hold it.
     pub ifindex: u32,
     /// Whether the address serves only the ports that are published on it explicitly.
     pub dedicated: bool,
@@ -115,8 +118,8 @@ pub struct NodeEntry {
     pub mtu: u32,
     /// The path MTU for encrypted packets.
     pub encrypted_mtu: u32,
-    /// The node's addresses inside the tunnel (see [`crate::TUNNEL_ADDRESSES`]). Packets are accepted from
-    /// all of them, and sent to the last.
+    /// The node's addresses inside the encrypted tunnel (see [`crate::TUNNEL_ADDRESSES`]). Packets are
+    /// accepted from all of them, and sent to the last.
     pub tunnel: Vec<Ipv4Addr>,
 }
 
@@ -128,8 +131,8 @@ pub struct UplinkEntry {
     pub addresses: Vec<IpAddr>,
     pub kind: UplinkKind,
     pub has_default_route: bool,
-    /// The interface has neither the data path address nor a default route, so other nodes are not expected
-    /// on it.
+    /// Whether the interface has neither the data path address nor a default route. Packets from other nodes
+    /// are not expected on such an interface.
     pub is_secondary: bool,
 }
 
@@ -152,16 +155,18 @@ pub struct NetworkEntry {
     /// The network's VNI. It is at least 4096, and below 2^24.
     pub vni: u32,
     pub subnet: IpNet,
-    /// Whether the network has further subnets. Its endpoints then determine which addresses belong to it.
+    /// Whether the network has other subnets besides `subnet`. If so, any address that has an endpoint in the
+    /// network also counts as inside it.
     pub more_subnets: bool,
     pub gateway: IpAddr,
     /// Largest IP packet, in bytes, that containers of this network may send to another node.
     pub mtu: u32,
     /// Whether external traffic is blocked. The resolver stays reachable.
     pub internal: bool,
-    /// Whether this is the ingress network, which mesh flows are translated into.
+    /// Whether this is the ingress network. The routing mesh delivers connections to the tasks' addresses in
+    /// that network.
     pub ingress: bool,
-    /// Packets between nodes go through the tunnel only.
+    /// Whether packets between nodes must go through the encrypted tunnel.
     pub encrypted: bool,
 }
 
@@ -195,8 +200,8 @@ pub struct ServiceEntry {
     pub backends: Vec<IpAddr>,
 }
 
-/// A port that is published on every node. A service may have thousands of ports. They must be adjacent in
-/// [`Tables`] to share their task list.
+/// A port that is published on every node. A service may have thousands of ports. Its entries share one task
+/// list only if they are adjacent in [`Tables`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishedEntry {
     pub protocol: Protocol,
@@ -210,10 +215,10 @@ pub struct PublishedEntry {
     pub algorithm: u32,
     /// VNI of the ingress network the tasks' addresses belong to.
     pub ingress_vni: u32,
-    /// Bits of [`crate::published`].
+    /// The port's flags, a combination of the bits in [`crate::published`].
     pub flags: u32,
-    /// The port's dedicated floating IP. `None` means the node's addresses and all floating IPs that
-    /// are not dedicated.
+    /// The dedicated floating IP on which the port is published. If `None`, the port is published on the
+    /// node's addresses and on all floating IPs that are not dedicated.
     pub floating_ip: Option<IpAddr>,
     /// The networks of the clients that may connect from outside. If the list is empty, everybody may
     /// connect.
@@ -259,7 +264,8 @@ pub struct SyncReport {
     pub written: usize,
     /// Map entries removed.
     pub removed: usize,
-    /// Whether the tasks or the affinity of a published port changed, which may have displaced flows.
+    /// Whether the tasks or the affinity of a published port changed. If so, the hash of an open flow may now
+    /// select another task.
     pub rows_changed: bool,
     /// Interfaces a program was attached to.
     pub attached: Vec<u32>,
@@ -274,7 +280,7 @@ pub struct SyncReport {
     pub sockets: Vec<SocketProblem>,
 }
 
-/// The effect of socket programs that could not be attached.
+/// What does not work because a group of socket programs could not be attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SocketProblem {
     /// Local processes cannot reach published ports on loopback or on the node's addresses.

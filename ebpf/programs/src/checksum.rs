@@ -32,7 +32,8 @@ pub const fn finish(total: u32) -> u16 {
     !fold(total)
 }
 
-/// RFC 1624, equation 3: the field after a 16-bit word of the data changed from `from` to `to`.
+/// Returns the new checksum after a 16-bit word of the data has changed from `from` to `to`. `field` is the
+/// old checksum (RFC 1624, equation 3).
 #[inline(always)]
 pub const fn replace16(field: u16, from: u16, to: u16) -> u16 {
     !fold((!field) as u32 + (!from) as u32 + to as u32)

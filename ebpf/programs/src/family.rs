@@ -14,7 +14,7 @@ use crate::packet::{AccessError, Packet};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QuotedHeader {
     pub protocol: u8,
-    /// The header's length, or 0 if no ports follow it.
+    /// The length of the quoted IP header, or 0 if no ports follow it.
     pub header: u8,
 }
 
@@ -23,12 +23,13 @@ pub struct QuotedHeader {
 pub enum IcmpError {
     /// Port unreachable.
     Port,
-    /// The largest IP packet that fits, in bytes.
+    /// Packet too big. The value is the largest IP packet that fits, in bytes.
     TooBig(u32),
 }
 
-/// An address in network order: `u32` is IPv4, and [`Address`] is IPv6. A failed method may leave the packet
-/// partly rewritten. The methods take references, because the eBPF stack is small.
+/// An IP address in network order, with the packet operations for its family. `u32` implements it for IPv4,
+/// and [`Address`] for IPv6. A failed method may leave the packet partly rewritten. The methods take
+/// references, because the eBPF stack is small.
 pub trait Ip: Copy + Default + PartialEq {
     const ETHERTYPE: u16;
     /// Length of an IP header without options.
@@ -36,7 +37,7 @@ pub trait Ip: Copy + Default + PartialEq {
     /// The offsets of the addresses in the IP header.
     const SOURCE: usize;
     const DESTINATION: usize;
-    /// Protocol number of ICMP, and its types.
+    /// The protocol number of ICMP. The next constants are ICMP message types.
     const ICMP: u8;
     const ECHO_REQUEST: u8;
     const ECHO_REPLY: u8;
@@ -47,21 +48,21 @@ pub trait Ip: Copy + Default + PartialEq {
     fn address(self) -> Address;
     fn of(address: &Address) -> Self;
     fn is_none(self) -> bool;
-    /// Ones' complement sum of its words, not folded.
+    /// The ones' complement sum of the address's words, not folded to 16 bits.
     fn sum(self) -> u32;
     /// A 32-bit digest for hashing. It is the same on every node.
     fn digest_be(self) -> u32;
     /// Whether the address is valid only within one host, like a loopback address.
     fn is_host_local(self) -> bool;
-    /// Multicast or broadcast.
+    /// Whether this is a multicast or broadcast address.
     fn is_multicast(self) -> bool;
 
     /// Reads the headers of a frame up to the transport header. Returns `None` if they are malformed or
     /// truncated.
     fn read<P: Packet>(packet: &P, headers: &mut Headers<Self>) -> Option<()>;
     fn is_error(icmp_type: u8) -> bool;
-    /// Parses the IP header that an ICMP error quotes, and stores its reversed addresses in `response`.
-    /// Returns `None` if it is truncated.
+    /// Parses the IP header that an ICMP error quotes. Stores its addresses in `response`, with source and
+    /// destination swapped. Returns `None` if the header is truncated.
     fn quoted_header<P: Packet>(packet: &P, start: usize, response: &mut Tuple<Self>)
     -> Option<QuotedHeader>;
     /// ICMP header of an error, without its checksum.
@@ -91,7 +92,8 @@ pub trait Ip: Copy + Default + PartialEq {
     ) -> Result<(), AccessError>;
     /// Replaces the address at `offset` in the IP header. The caller must update the transport checksum.
     fn replace<P: Packet>(packet: &mut P, offset: usize, from: &Self, to: &Self) -> Result<(), AccessError>;
-    /// Replaces an address at this offset of the IP header that an ICMP error quotes at `start`.
+    /// Replaces an address in the IP header that an ICMP error quotes. The quoted header begins at `start`,
+    /// and the address is at `offset` within it.
     fn replace_quoted<P: Packet>(
         packet: &mut P,
         icmp_checksum: usize,

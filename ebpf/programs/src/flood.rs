@@ -41,8 +41,8 @@ impl Handshakes {
     }
 }
 
-/// A sender's quota of new UDP flows. One sender needs over two minutes to fill 8,192 slots, which is longer
-/// than the idle timeout.
+/// How many new UDP flows one sender may open per second. At this rate, a sender needs over two minutes to
+/// fill a table of 8,192 slots, and its flows time out before that.
 const FLOWS_PER_SECOND: u32 = 64;
 
 /// Counts a sender's new UDP flows per second. Flows over the quota go to a separate table, where they evict
@@ -75,7 +75,8 @@ const VERIFIED_TTL_S: u32 = 600;
 /// The resolution of the timestamp, in seconds.
 const STEP_S: u32 = 16;
 
-/// The last client of a bucket that completed a handshake: a 16-bit fingerprint and a 16-bit timestamp.
+/// The last client in a hash bucket to complete a handshake. It is stored as a 16-bit fingerprint and a
+/// 16-bit timestamp.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct VerifiedClient(u32);
@@ -104,7 +105,7 @@ const ONES: u64 = 0x0001_0001_0001_0001;
 pub struct RecentSyns([u64; WORDS]);
 
 impl RecentSyns {
-    /// Returns whether the fingerprint is present. If not, it replaces the oldest one.
+    /// Returns whether the fingerprint is present. If not, inserts it in place of the oldest one.
     #[inline(always)]
     pub fn check_and_insert(&mut self, fingerprint: u16) -> bool {
         // 0 marks an empty slot.

@@ -50,9 +50,10 @@ pub const FORM_FIRST_FRAGMENT: u8 = 1;
 /// `Headers::form`: later fragment; `tuple` has no ports.
 pub const FORM_LATER_FRAGMENT: u8 = 2;
 /// `Headers::form`: an ICMP error about a flow. `protocol` is that of the quoted packet. `tuple` is the
-/// quoted tuple reversed, so that it has the error's direction.
+/// quoted packet's tuple with source and destination swapped, so it points the same way as the error.
 pub const FORM_ERROR: u8 = 3;
-/// `Headers::form`: later fragment that would change the transport header of its first one (RFC 1858).
+/// `Headers::form`: a later fragment that would overwrite the transport header in the first fragment (RFC
+/// 1858).
 pub const FORM_OVERLAPPING: u8 = 4;
 
 /// The parsed headers of an IP packet.
@@ -61,7 +62,7 @@ pub const FORM_OVERLAPPING: u8 = 4;
 pub struct Headers<A = u32> {
     /// The tuple for the flow look-up. See [`FORM_ERROR`].
     pub tuple: Tuple<A>,
-    /// The packet's own addresses.
+    /// The source and destination in the packet's IP header. For an ICMP error, they can differ from `tuple`.
     pub source_be: A,
     pub destination_be: A,
     /// The datagram's ID. See `FragmentKey`.
@@ -78,7 +79,7 @@ pub struct Headers<A = u32> {
     pub form: u8,
     /// Offset of the transport header in the frame.
     pub l4: u8,
-    /// The sender forbids fragments.
+    /// Nonzero if the packet must not be fragmented on its way.
     pub dont_fragment: u8,
     /// Length of the transport header; 0 where unknown.
     pub l4_header: u8,

@@ -1,13 +1,13 @@
 //! Chooses the task for a packet to a published port. `bin/datapath/balancer.rs` implements [`Node`] with the
 //! eBPF maps.
 //!
-//! The entry node sends the packet to the first node of the flow's row. That node has the flow, or has a
-//! route to it ([`skep_ebpf_common::RouteKey`]), or treats the flow as new. So a packet takes one or two
-//! hops.
+//! A flow's *row* is its ranked list of tasks. The entry node sends the packet to the node of the first task
+//! in the row. That node either has the flow, or knows which node has it ([`skep_ebpf_common::RouteKey`]), or
+//! treats the flow as new. So a packet takes one or two hops.
 //!
-//! Routes arrive a moment after the change that makes them necessary. A port is therefore *unsettled* for a
-//! while after each change. During that time, a node returns a packet of an unknown flow to the entry node,
-//! which runs the [`search`].
+//! When a port's tasks change, the new flow routes arrive a moment later. A port is therefore *unsettled* for
+//! a while after each change. During that time, a node that does not know a flow returns the packet to the
+//! entry node, which runs the [`search`].
 
 mod node;
 pub mod search;
@@ -21,8 +21,8 @@ use self::search::phase;
 /// The max number of hops before a packet returns to its entry node. One hop leads to the row's first node,
 /// one to the first node according to a newer table, and one follows a flow route.
 pub const MAX_HOPS: u8 = 3;
-/// How often the entry node may choose itself for one packet: in the phases `FIRST`, `ENTRY`, `OPEN` and
-/// `DELEGATE`.
+/// How many times the entry node may visit itself for one packet: once in each of the search phases `FIRST`,
+/// `ENTRY`, `OPEN` and `DELEGATE`.
 const MAX_LOCAL_VISITS: usize = 4;
 
 /// Initializes the state for a packet that comes straight from its client.
@@ -89,7 +89,7 @@ pub fn visit<N: Node>(node: &mut N) {
     };
 }
 
-/// Handles a flow that is not at this node's task in the row.
+/// Continues the look-up after this node's task in the row turned out not to have the flow.
 #[inline(always)]
 fn find_displaced<N: Node>(node: &mut N) -> Action {
     if let Some(route) = node.route() {
@@ -120,7 +120,7 @@ fn find_displaced<N: Node>(node: &mut N) -> Action {
     handle_unknown(node)
 }
 
-/// Handles a flow that this node neither has nor has a route to.
+/// Handles a flow that is not on this node, and for which this node has no route.
 ///
 /// A flow opens only on the node that the entry node chose, except in the phase `DELEGATE`. So the entry
 /// node's search covers every node on which the flow may be, even while the nodes have different versions of
@@ -133,16 +133,16 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     let is_new = match node.packet() {
         Packet::Syn => is_first || phase >= phase::OPEN,
         Packet::Datagram => is_conclusive || phase >= phase::OPEN,
-        // Only entry nodes know whether they have been avoiding a node. So a miss is final only if another
-        // entry node reported the port as settled.
+        // Refuse only if another node, as the entry node, reported that the port has not changed recently.
+        // Only the entry node knows whether it has been sending new flows elsewhere to avoid a node.
         Packet::Other if is_conclusive && !node.is_entry() => return Action::Refuse,
         Packet::Other => false,
     };
     if is_new && node.can_open() {
         return Action::Open;
     }
-    // The entry node's task list may be out of date. The later packets of a delegated flow must take the same
-    // path as its first.
+    // The entry node's task list may be out of date, so try this node's own row. If a flow was opened that
+    // way (phase `DELEGATE`), its later packets must take the same path.
     let tries_own_row = phase == phase::DELEGATE || (is_first && !is_new);
     if tries_own_row && node.state().hop == 1 && !is_expected(node) && redirect_to_first(node) {
         return Action::Forward;
@@ -156,7 +156,8 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     }
 }
 
-/// Whether this node's row agrees with the entry node's row about this node's column.
+/// Whether this node's own row also lists this node at the position (column) at which the entry node found
+/// it.
 #[inline(always)]
 fn is_expected<N: Node>(node: &mut N) -> bool {
     let column = usize::from(node.state().cursor.column);
@@ -189,7 +190,7 @@ fn redirect<N: Node>(node: &mut N, target: u32) -> bool {
     true
 }
 
-/// This node's task in the row.
+/// Returns the index of the task in the flow's row that runs on this node, if any.
 #[inline(always)]
 fn own_task<N: Node>(node: &N) -> Option<u32> {
     for index in &node.row().tasks {

@@ -6,7 +6,7 @@ use skep_ebpf_common::Address;
 /// Offset of the IP header in an Ethernet frame without tags.
 pub const L3: usize = 14;
 
-/// The access was out of bounds, or the kernel refused it.
+/// The error of a packet access that was out of bounds, or that the kernel refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AccessError;
 
@@ -43,9 +43,9 @@ pub trait Packet {
     /// Writes an address into the IPv6 header. Also updates `skb->csum`, because IPv6 has no header checksum
     /// that offsets the change.
     fn replace_ipv6_address(&mut self, offset: usize, to: &Address) -> Result<(), AccessError>;
-    /// Updates an ICMPv6 checksum for an address in the data that changes.
+    /// Updates an ICMPv6 checksum after an address in the message's payload has changed.
     fn replace_l4_data(&mut self, field: usize, from: &Address, to: &Address) -> Result<(), AccessError>;
-    /// Updates a TCP/UDP/ICMP checksum for a 16-bit word of the data that changes.
+    /// Updates a TCP/UDP/ICMP checksum after a 16-bit word of the data has changed.
     fn replace_l4_word(
         &mut self,
         field: usize,

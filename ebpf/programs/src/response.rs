@@ -24,9 +24,11 @@ pub fn arp_reply(request: &Arp, mac: [u8; 6]) -> [u8; 42] {
 /// A TCP reset segment.
 #[derive(Debug, Clone, Copy)]
 pub struct Reset {
-    /// The header. Its checksum field holds the pseudo header's sum, as for checksum offload.
+    /// The TCP header. Its checksum field holds only the sum of the pseudo header, as checksum offload
+    /// expects.
     pub tcp: [u8; 20],
-    /// The value to add to the complement of that field if the checksum is not offloaded.
+    /// The correction that completes the checksum if it is not offloaded. It is added to the complement of
+    /// the checksum field.
     pub remainder: u32,
 }
 

@@ -2,10 +2,10 @@
 //! At higher rates, only a sample is reported, and each reported packet stands for many. Dropped packets have
 //! a separate budget.
 
-/// This many packets are reported at the start of each window.
+/// The number of packets at the start of each sampling window that are all reported.
 const BURST: u32 = 64;
-/// After the burst, one in this many packets is reported. The number is odd, because requests and responses
-/// alternate.
+/// After the initial burst, one in this many packets is reported. The number is odd so that both directions
+/// are sampled when requests and responses alternate.
 const SAMPLE_RATE: u32 = 251;
 
 /// The sampling state of one CPU.
@@ -27,8 +27,9 @@ struct Count {
 }
 
 impl Sampler {
-    /// Returns how many packets this one represents, or 0 to skip it. User space advances `window` when it
-    /// reads the samples. So the programs need no clock, and the buffer has space for each burst.
+    /// Returns how many packets this one represents, or 0 if it is not to be reported. User space advances
+    /// `window` each time it reads the samples. The programs therefore need no clock, and the buffer always
+    /// has room for the next burst.
     #[inline(always)]
     pub fn weight(&mut self, window: u32, is_dropped: bool) -> u32 {
         let count = if is_dropped {

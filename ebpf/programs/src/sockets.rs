@@ -4,19 +4,21 @@
 
 use skep_ebpf_common::{Address, DIALED_SLOTS, Dialed, DialedValue, LocalAddressValue};
 
-/// Local resolvers listen on loopback and on bridges. So a published DNS port is reserved only on the
-/// addresses that outside clients use.
+/// The DNS port, in network order. If it is published, it is reserved only on the addresses that outside
+/// clients use, because local resolvers listen on loopback and on bridges.
 pub const DNS_PORT_BE: u16 = 53_u16.to_be();
 
 /// Lazy look-ups of the node's state.
 pub trait Node {
     /// Looks up a node address or a floating IP. Loopback addresses have no entry.
     fn local(&mut self, address: &Address) -> Option<LocalAddressValue>;
-    /// The placeholder for loopback addresses.
+    /// Returns the link-local address to which connections to a loopback address are redirected.
     fn mesh_address(&mut self) -> u32;
-    /// Whether the port is published on this placeholder address.
+    /// Whether the port is published on `address_be`, the link-local placeholder to which a connection would
+    /// be redirected.
     fn is_published(&mut self, protocol: u16, address_be: u32, port_be: u16) -> bool;
-    /// Whether a local process listens on this address and port. The agent's port reservations do not count.
+    /// Whether a local process listens on this address and port. Sockets that the agent holds only to reserve
+    /// a port do not count.
     fn is_served(&mut self, protocol: u16, address: &Address, port_be: u16) -> bool;
 }
 
@@ -58,7 +60,7 @@ pub fn is_guarded<N: Node>(node: &mut N, protocol: u16, address: &Address, port_
     node.is_published(protocol, placeholder, port_be)
 }
 
-/// 127.0.0.0/8 or ::1.
+/// Whether the address is in 127.0.0.0/8, or is ::1.
 #[inline(always)]
 pub fn is_loopback(address: &Address) -> bool {
     match address.to_v4() {
@@ -77,8 +79,8 @@ fn is_zero_but_last(address: &Address) -> bool {
     address.words_be[0] == 0 && address.words_be[1] == 0 && address.words_be[2] == 0
 }
 
-/// Records the original destination. Replies carry only the placeholder and the port, so the latest
-/// destination for that pair wins.
+/// Records the address that a socket dialed before it was redirected to `placeholder_be`. Replies show only
+/// the placeholder and the port, so just the latest address is kept for each such pair.
 #[inline(always)]
 pub fn record_destination(value: &mut DialedValue, address: &Address, placeholder_be: u32, port_be: u16) {
     let new = Dialed {

@@ -32,9 +32,10 @@ use store::CertificateStore;
 
 mod store;
 
-/// The time between two passes while no order is in flight. A state change starts a pass immediately.
+/// The time between two reconcile passes while no order is in flight. A change of the swarm's state starts a
+/// pass immediately.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
-/// The time between two passes while an order is in flight.
+/// The time between two reconcile passes while an order is in flight.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often an order is polled while it waits for the server or a gateway.
 const ORDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,14 +49,14 @@ const SERVER_BACKOFF: Duration = Duration::from_secs(60);
 const ORDER_BACKOFF: Duration = Duration::from_secs(70);
 /// The time between two batches of renewal info queries. A new leader must query every certificate.
 const RENEWAL_QUERY_INTERVAL: Duration = Duration::from_secs(5);
-/// Seconds until renewal info is requested again, if the server provided none.
+/// Seconds to wait before asking the ACME server for renewal info again, if it provided none.
 const RENEWAL_INFO_RETRY_DELAY: i64 = 6 * 3600;
 
 #[derive(Debug, thiserror::Error)]
 enum StepError {
     #[error(transparent)]
     Acme(#[from] AcmeError),
-    /// The next pass plans again.
+    /// A request to the manager failed. The next pass makes a new plan.
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error("make a key, or a request with it")]
@@ -85,18 +86,18 @@ pub struct Controller {
     attempts: Option<Vec<Attempt>>,
     /// When each order is polled next, by order id.
     next_poll: BTreeMap<String, Instant>,
-    /// Ids of the orders whose challenge responses all nodes had at the last poll.
+    /// The ids of the orders whose challenge responses had reached all nodes by the last poll.
     propagated: BTreeSet<String>,
     backoff_until: Instant,
 }
 
-/// The inputs of one pass.
+/// The inputs of one reconcile pass.
 struct PassContext {
     state: Arc<ClusterState>,
     inventory: Inventory,
     server: Option<Server>,
     applied_index: Option<u64>,
-    /// Unix seconds.
+    /// The current time, in Unix seconds.
     now: i64,
 }
 
@@ -295,7 +296,8 @@ impl Controller {
             &context.inventory.challenge_responses,
             context.applied_index,
         ) {
-            // A certificate that was issued while no manager ran is still fetched.
+            // Give up a late order only if it is unfinished. If its certificate was issued while no manager
+            // was running, it is still fetched.
             OrderAction::Wait | OrderAction::Publish(_) | OrderAction::Validate | OrderAction::Finalize
                 if is_late =>
             {
@@ -374,7 +376,7 @@ impl Controller {
             Ok(Some((window, delay))) => (Some(*window), *delay),
             Ok(None) | Err(_) => (None, RENEWAL_INFO_RETRY_DELAY),
         };
-        // Without a new window, the previous window still counts.
+        // If the server suggested no renewal window this time, keep the previous one.
         let window = window.or_else(|| self.renewals.get(secret)?.window);
         let refresh_at = context.now.saturating_add(delay);
         self.renewals
@@ -459,7 +461,7 @@ impl Controller {
     }
 }
 
-/// The key of the order's certificate, in PEM.
+/// Returns the private key for the order's certificate, in PEM.
 fn private_key(order: &Order) -> String {
     String::from_utf8_lossy(&order.spec.data).into_owned()
 }

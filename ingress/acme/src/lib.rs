@@ -22,8 +22,8 @@ mod controller;
 pub mod core;
 pub mod io;
 
-/// How long state changes are collected before a pass. They come in bursts, and most do not concern
-/// certificates.
+/// How long to wait after a change of the swarm's state before reconciling. Changes come in bursts, and most
+/// do not concern certificates.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(500);
 
 /// Manages certificates whenever this node is the leader. Never returns.

@@ -21,7 +21,7 @@ pub struct Feed {
     /// The labels of the gateway's own service. They hold settings (`skep.gateway.*`) and middlewares that
     /// any service's routers may use.
     pub settings: Labels,
-    /// The resolved host names that appear in `settings`.
+    /// The host names that appear in `settings`, each with what it resolves to.
     pub hosts: Hosts,
     pub services: Vec<ExposedService>,
     pub certificates: Vec<Certificate>,
@@ -52,8 +52,8 @@ pub struct ExposedService {
     pub obstacle: String,
 }
 
-/// The resolution of a host name in a label. The gateway must not use its own resolver, which sees the
-/// networks of all stacks at once.
+/// What a host name in a label resolves to, as determined by the agent. The gateway must not use its own DNS
+/// resolver for this, because that sees the networks of all stacks at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Host {
@@ -127,7 +127,7 @@ pub struct GatewayMessage {
 pub struct RouterCounts {
     /// The router's name. `router` and `service` are empty for requests that match no router.
     pub router: String,
-    /// The name of the swarm's service.
+    /// The name of the swarm service behind the router.
     pub service: String,
     pub counts: Counts,
 }

@@ -96,7 +96,8 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
     let server = host(&webhook.url).map_err(|error| anyhow!("the address is wrong: {error}"))?;
     let before = webhook_secret_ids().await?;
     let data = serde_json::to_vec(webhook)?;
-    // Use a new secret each time, because the alerts sent to the old URL do not count for the new one.
+    // Use a new secret each time. The secret also records the sent alerts, and that record must not carry
+    // over to the new URL.
     let nonce: [u8; 8] = rand::random();
     let spec = json!({
         "Name": object_name("alert", &server, &nonce),

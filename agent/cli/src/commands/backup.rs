@@ -65,7 +65,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         );
     }
     let bytes = skep_client::post_long_running("/skep/backup", Bytes::new()).await?;
-    // The agent may be newer than this command.
+    // Accept any feature level, because the agent may be newer than this command.
     let backup = Backup::open(&bytes, &BackupKey::parse(&key)?, u32::MAX).context("check the new backup")?;
     let path = match options.keep {
         Some(_) => path_in(&destination, Timestamp::now())?,
@@ -119,7 +119,7 @@ fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         .open(&temporary)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
-        // The first error is the one to report.
+        // Ignore a failed cleanup, and report the original error.
         drop(fs::remove_file(&temporary));
         return Err(error.into());
     }
@@ -127,7 +127,7 @@ fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     Ok(File::open(dir.unwrap_or(Path::new(".")))?.sync_all()?)
 }
 
-/// Only an earlier backup or an empty file is replaced.
+/// Checks that `path` may be overwritten. An existing file must be an earlier backup, or empty.
 fn check_replaceable(path: &Path) -> anyhow::Result<()> {
     let found = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

@@ -14,7 +14,8 @@ struct Report {
     /// Why the agent could not be queried. The settings then come from the file and the defaults.
     agent_error: Option<String>,
     settings: Vec<Setting>,
-    /// What a restart of the agent will change, because the file is newer.
+    /// The settings that a restart of the agent will change, because the file was edited after the agent
+    /// started.
     after_restart: Vec<Setting>,
 }
 

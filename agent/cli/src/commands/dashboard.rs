@@ -96,7 +96,7 @@ async fn wait_until_served() -> anyhow::Result<()> {
     }
 }
 
-/// Only the link goes to the standard output, so that scripts can use it.
+/// Prints a dashboard link, with hints. Only the link goes to standard output, so that scripts can use it.
 fn print(link: &UiLink, options: &LinkOptions) {
     say!("{}", link.link);
     say_error!("\n{}", hints(link, options));

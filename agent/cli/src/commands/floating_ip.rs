@@ -17,8 +17,8 @@ use skep_model::api::ingress::{
 use super::ingress::IPV6_ENDPOINT;
 use super::tables;
 
-/// How long the target node may take to become active for the floating IP. The node must first have been seen
-/// alive for a few seconds.
+/// How long `move` waits for the target node to take over the floating IP. A node can take over only after it
+/// has been seen alive for a few seconds.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a cloud provider may take to reassign the floating IP after the node has become active.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);

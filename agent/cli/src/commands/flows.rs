@@ -169,7 +169,8 @@ fn format_flow(flow: &Flow) -> String {
     )
 }
 
-/// Connections that differ only in the client's port share a row. Replies have their own row.
+/// The traffic totals for each row of the table. Connections that differ only in the client's port share a
+/// row. Replies have their own row.
 #[derive(Default)]
 struct FlowTotals(BTreeMap<[String; 5], (u64, u64)>);
 

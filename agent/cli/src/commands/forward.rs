@@ -16,11 +16,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// The max number of connections that are being opened concurrently. The leader queues 16 messages per node,
-/// and each connect uses one of them.
+/// The max number of connections that are being opened at the same time. The leader's queue for each node
+/// holds 16 messages, and each connection attempt takes up one.
 const MAX_CONCURRENT_CONNECTS: usize = 6;
-/// Limits the open connections per port. Each uses two of the usual 1024 file descriptors. A client never
-/// evicts its own connections, because they may be a database pool.
+/// The limits on open connections per local port. Each connection uses two file descriptors, of which a
+/// process usually has 1024. A client's new connections never evict its old ones, which may belong to a
+/// database pool.
 const CONNECTION_LIMITS: Limits = Limits {
     max_total: 480,
     max_per_client: 400,
@@ -41,7 +42,7 @@ pub struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PortMapping {
-    /// 0 picks any free port.
+    /// The local port. 0 picks any free port.
     local: u16,
     remote: u16,
 }

@@ -79,7 +79,7 @@ pub enum GatewayCommand {
     Work(LogOptions),
 }
 
-/// Omitted options keep their current values.
+/// The options of `skep gateway on`. Omitted options keep their current values.
 #[derive(Debug, Args)]
 pub struct OnOptions {
     /// Port for HTTP [default: 80]

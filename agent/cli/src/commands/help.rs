@@ -1,5 +1,5 @@
-//! Groups the commands in `skep --help`, gives each command its examples, and names the `docker` command for
-//! what `skep` does not do.
+//! Groups the commands in `skep --help`, and gives each command its examples. Also suggests the `docker`
+//! command if the user asks `skep` for something that only `docker` does.
 
 use clap::Command;
 
@@ -29,7 +29,8 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
     ),
 ];
 
-/// One command line on each line. A command shows the first few that begin with its name.
+/// The examples for `--help`, one per line. Each command shows the first few examples that begin with its
+/// name.
 pub const EXAMPLES: &str = include_str!("examples.txt");
 const MAX_EXAMPLES: usize = 3;
 

@@ -29,8 +29,8 @@ use super::objects::{Node, Task};
 
 /// How long to wait for the results of all containers.
 const RESULTS_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long to wait for the hosts to diagnose a failure. They test the network to their neighbours four times
-/// a minute.
+/// How long to wait for the hosts to diagnose a failure. Each host tests its connectivity to its neighbouring
+/// nodes four times a minute.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the removal of the test's services and networks may take.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -156,8 +156,8 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
     Ok(results)
 }
 
-/// Creates a network and a service, both called `name`. The containers need `ipv6` if the nodes have IPv6
-/// addresses.
+/// Creates a network and a service, both called `name`. Set `ipv6` if the nodes have IPv6 addresses, because
+/// the containers then need IPv6 too.
 async fn start(
     name: &str,
     options: Value,

@@ -36,7 +36,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     options.output.print(containers, table)
 }
 
-/// Shortens ids and names to forms that commands still accept.
+/// Formats the containers as a table. Ids and names are shortened, but remain valid as command arguments.
 fn table(containers: Vec<ContainerInfo>) -> String {
     let rows = containers.iter().map(|row| {
         let id = row.id.get(..12).unwrap_or(&row.id);

@@ -64,7 +64,8 @@ pub async fn reconnect(manager: String, addresses: AddressArgs) -> anyhow::Resul
     Ok(())
 }
 
-/// The key is not a command-line option, because other users can read a command line.
+/// Reads the backup key from `path`, or else from standard input. The key is not a command-line option,
+/// because other users can read a command line.
 fn read_key(path: Option<&Path>) -> anyhow::Result<BackupKey> {
     if let Some(path) = path {
         let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;

@@ -1,5 +1,5 @@
-//! `skep stack export`: prints a stack file for what runs. The translation is in
-//! `agent/migrate/src/core/export.rs`.
+//! `skep stack export`: prints a stack file for the services of a running stack.
+//! `agent/migrate/src/core/export.rs` builds the file.
 
 use anyhow::Context;
 use clap::Subcommand;

@@ -30,7 +30,7 @@ type NodeStats = BTreeMap<String, NodeUsageStats>;
 struct Row {
     name: String,
     node: String,
-    /// The number of processors in use.
+    /// CPU usage, as a number of processors.
     cpu: Option<f64>,
     memory: Option<u64>,
     memory_limit: Option<u64>,
@@ -40,7 +40,7 @@ struct Row {
     written: Option<u64>,
 }
 
-/// On a terminal, refreshes until interrupted.
+/// Runs `skep stats`. On a terminal, refreshes the output until interrupted.
 ///
 /// # Errors
 /// Fails if the agent is unreachable, or if this node is not a manager.

@@ -15,7 +15,7 @@ use skep_model::api::status::{Count, Status, SwarmStatus};
 
 use super::tables::{render_table, table};
 
-/// The output fits a terminal of 24 by 80 characters, including the prompt.
+/// The max number of output lines. The output and the next prompt then fit an 80 by 24 terminal.
 const MAX_LINES: usize = 23;
 const TERMINAL_WIDTH: usize = 80;
 
@@ -45,8 +45,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     })
 }
 
-/// Replaces a connection error with a better one if the Engine is in Swarm mode, because the agent serves no
-/// API then.
+/// Explains why the agent is unreachable if the Engine is in Swarm mode. The agent serves no API in that
+/// case.
 async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
     let socket = docker_socket::engine_socket(engine);
     let engine = Engine::new(socket.clone());
@@ -54,7 +54,7 @@ async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> any
         return error;
     }
     let problem = async {
-        // Workers cannot list services.
+        // Ignore errors of this check. It lists Docker Swarm's services, which workers cannot do.
         let conflict = redeploy_check::conflict_warning(&port_forwarding::state_dir()?, &engine).await;
         anyhow::Ok(
             conflict
@@ -64,7 +64,8 @@ async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> any
     };
     match problem.await {
         Ok(Some(problem)) => anyhow!(problem),
-        // Only root can read a migration's port forwarding table.
+        // An error is expected for users other than root, who cannot read a migration's port forwarding
+        // table.
         Ok(None) | Err(_) => anyhow!(swarm_mode_message(&socket)),
     }
 }

@@ -68,7 +68,7 @@ async fn create(role: &str, limits: Limits) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Uses the wording of `docker swarm join-token`.
+/// Formats the instructions for joining with a new token, in the wording of `docker swarm join-token`.
 fn instructions(role: &str, created: &TokenCreated) -> String {
     format!(
         "To add a {role} to this swarm, run the following command:\n\n    docker swarm join --token {} {}\n",

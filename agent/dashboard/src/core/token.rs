@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::{digest, hmac};
 
-/// First byte of each token.
+/// The version of the token format. It is the first byte of each token.
 const VERSION: u8 = 1;
 const PAYLOAD_LEN: usize = 10;
 

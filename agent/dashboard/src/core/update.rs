@@ -75,8 +75,8 @@ pub fn apply_update(
     }
     let spec = &service["Spec"];
     let previous = &service["PreviousSpec"];
-    // The previous spec may have a mount or a secret that was removed on purpose. If there is no previous
-    // spec, the API rejects the rollback.
+    // A rollback may change only the editable fields, because the previous spec may have a mount or a secret
+    // that was removed on purpose. If there is no previous spec, the API rejects the rollback.
     if request.is_rollback && !previous.is_null() {
         let rest = |spec| without(&without(spec, &EDITABLE_FIELDS), &IMAGE_DEPENDENT_FIELDS);
         if rest(previous) != rest(spec) || repository(previous) != repository(spec) {

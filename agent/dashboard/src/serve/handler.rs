@@ -43,7 +43,7 @@ struct HttpError {
 const MAX_REQUEST_SIZE: usize = 1 << 20;
 /// The max size of a buffered API response, in bytes.
 const MAX_RESPONSE_SIZE: usize = 64 << 20;
-/// A connection is closed this long after its last request, even if the token is valid for longer.
+/// The max time that a connection stays open after its last request, even if its token is valid for longer.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 const SECURITY_HEADERS: [(&str, &str); 7] = [
@@ -134,8 +134,8 @@ fn unauthorized(error: TokenError) -> HttpError {
     http_error(StatusCode::UNAUTHORIZED, error)
 }
 
-/// Returns what the bearer token allows. The token is not a cookie, because browsers send cookies to all
-/// ports of a host, including those of services.
+/// Verifies the request's bearer token, and returns what it allows. The token is not a cookie, because
+/// browsers send cookies to all ports of a host, including the ports of swarm services.
 fn authenticate(server: &Server, headers: &HeaderMap) -> Result<Grant, HttpError> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = header.and_then(|value| value.strip_prefix("Bearer "));

@@ -75,7 +75,8 @@ impl ConnectionPermit {
         });
     }
 
-    /// Waits until the connection has expired for lack of a valid token, plus `grace`.
+    /// Waits until `grace` after the connection's expiry time. A connection expires when it has no valid
+    /// token.
     pub async fn expired(&self, grace: Duration) {
         let until = || self.state.borrow().expires_at + grace;
         while Instant::now() < until() {

@@ -5,7 +5,8 @@
 //! Docker tries only once to restart a container. If that attempt fails, Docker records nothing but the error
 //! text.
 
-/// The prefix of all messages, including the driver's error, that report that this node has no data plane.
+/// The prefix of every message that says that this node has no data plane. The network driver's error has
+/// this prefix too.
 pub const NOT_UP: &str = "the network of this node is not up";
 /// The driver's error when the data plane exists but does not work yet.
 pub const NOT_APPLIED: &str = "the data plane did not take the endpoint";
@@ -21,7 +22,8 @@ pub struct ExitedContainer {
     pub error: String,
 }
 
-/// Whether the container would run if Skep's network had been up when Docker started it.
+/// Whether to start the container: true if it would be running, had Skep's network been up when Docker tried
+/// to start it.
 pub fn should_start(container: &ExitedContainer) -> bool {
     let mut causes = [NOT_UP, NOT_APPLIED].into_iter().chain(AGENT_DOWN_ERRORS);
     container.has_restart_policy && causes.any(|cause| container.error.contains(cause))

@@ -6,7 +6,7 @@ pub enum Health {
     /// There is no check.
     #[default]
     Unchecked,
-    /// No check has succeeded yet, or the last one could not run because the container was frozen.
+    /// No check has succeeded yet, or the last one could not run because the container was paused.
     Starting,
     Healthy,
     Unhealthy,
@@ -27,7 +27,8 @@ pub struct Container {
     pub task_id: String,
     pub phase: Phase,
     pub health: Health,
-    /// See `Task::is_data_elsewhere`.
+    /// Whether the task's volumes store their data elsewhere, although they look local in the spec. See
+    /// `Task::is_data_elsewhere`.
     pub is_data_elsewhere: bool,
     /// The port numbers of all host-mode ports, in order. Empty unless the node chose at least one of them
     /// dynamically.

@@ -16,7 +16,7 @@ pub const VNI_OPTION: &str = "com.docker.skep.vni";
 
 /// Options of `network create` arrive under this key of [`CreateNetwork::options`].
 pub const GENERIC_OPTIONS: &str = "com.docker.network.generic";
-/// This option is true for networks that have no access to the outside.
+/// The option that is true for internal networks, which have no access to the outside.
 pub const INTERNAL_OPTION: &str = "com.docker.network.internal";
 /// The key under which [`ProgramConnectivity::options`] lists a container's published ports.
 pub const PORT_MAP_OPTION: &str = "com.docker.network.portmap";
@@ -98,7 +98,7 @@ pub struct CreateEndpoint {
     pub endpoint_id: String,
     #[serde(default)]
     pub interface: Option<Interface>,
-    /// Includes the `DriverOpts` of the endpoint.
+    /// The endpoint's options, including its `DriverOpts`.
     #[serde(default)]
     pub options: Option<Map<String, Value>>,
 }
@@ -138,8 +138,8 @@ pub struct Join {
 #[serde(rename_all = "PascalCase")]
 pub struct JoinResponse {
     pub interface_name: InterfaceName,
-    /// If this is empty, Docker attaches the container to docker_gwbridge, and replies to outside clients
-    /// leave through that bridge.
+    /// The container's default gateway. If it is empty, Docker attaches the container to docker_gwbridge, and
+    /// replies to outside clients leave through that bridge.
     pub gateway: String,
     pub static_routes: Vec<StaticRoute>,
     /// Keeps Docker from adding docker_gwbridge even if there is no gateway.

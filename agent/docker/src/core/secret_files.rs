@@ -18,7 +18,7 @@ pub struct SecretFile {
     pub target: String,
     pub uid: u32,
     pub gid: u32,
-    /// Permissions only.
+    /// The file's permission bits.
     pub mode: u32,
     pub data: Bytes,
 }
@@ -28,7 +28,7 @@ pub enum SecretFileError {
     /// The secret or config was removed after the task was created, or the managers have not sent it yet.
     #[error("unable to get {kind} from {kind} store: {kind} {id} not found")]
     Missing { kind: &'static str, id: String },
-    /// Swarm's text (swarmkit template/getter.go).
+    /// A template could not be expanded. The message is the same as Swarm's (swarmkit template/getter.go).
     #[error("failed to expand templated {kind} {id}: {source}")]
     Template {
         kind: &'static str,
@@ -106,7 +106,7 @@ pub fn files(
     Ok(files)
 }
 
-/// An empty owner means root.
+/// Parses the user or group id of a file's owner. An empty string means root.
 fn parse_owner(kind: &'static str, name: &str, owner: &str) -> Result<u32, SecretFileError> {
     if owner.is_empty() {
         return Ok(0);

@@ -11,8 +11,8 @@ pub struct UsernsRemap {
 }
 
 impl UsernsRemap {
-    /// Reads two fields of the Engine's `/info`. An Engine that remaps users keeps its data in a directory
-    /// named `UID.GID`.
+    /// Derives the mapping from two fields of the Engine's `/info`. An Engine that remaps users keeps its
+    /// data in a directory named `UID.GID`.
     pub fn from_engine_info(security_options: &[String], data_root: &Path) -> UsernsRemap {
         let is_on = security_options.iter().any(|option| option == "name=userns");
         let ids = || {

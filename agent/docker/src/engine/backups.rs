@@ -20,9 +20,9 @@ pub fn service_id(container: &ContainerInspectResponse) -> Option<&String> {
     container.config.as_ref()?.labels.as_ref()?.get(label::SERVICE_ID)
 }
 
-/// Returns a warning if the task's image declares an anonymous volume inside the mount of one of `dirs`. Data
-/// written there goes to the anonymous volume, and is lost with the task. Mounts from the service's spec are
-/// ignored.
+/// Returns a warning if an anonymous volume hides part of one of `dirs` in the task's container. The task's
+/// image declares such a volume. Data written there is lost with the task. Mounts from the service's spec
+/// cause no warning.
 pub fn hidden_volume(container: &ContainerInspectResponse, dirs: &[PathBuf]) -> Option<String> {
     service_id(container)?;
     let path = |text: &Option<String>| PathBuf::from(text.as_deref().unwrap_or_default());

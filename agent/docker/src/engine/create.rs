@@ -26,8 +26,8 @@ pub mod label {
     pub const NODE_ID: &str = "com.docker.swarm.node.id";
     pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
     pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
-    /// Marks a container whose volumes look local in the task's spec, but have another driver or options on
-    /// this node.
+    /// Marks a container whose volumes look local in the task's spec, but are not: on this node, they have
+    /// another driver or driver options.
     pub const DATA_ELSEWHERE: &str = "skep.volume.elsewhere";
     /// Stores `Container::dynamic_ports`, separated by commas.
     pub const DYNAMIC_PORTS: &str = "com.docker.skep.ports";
@@ -84,7 +84,7 @@ pub fn create_params(task: &TaskAssignment, context: &NodeContext) -> Result<Cre
         labels: Some(labels(task, context, &name)),
         exposed_ports: Some(host_ports(task).map(container_port).collect()),
         stop_signal: non_empty_string(&spec.stop_signal),
-        // Docker uses this when the host shuts down.
+        // Docker uses this timeout when the host shuts down.
         stop_timeout: spec
             .stop_grace_period
             .filter(|grace| *grace >= 0)
@@ -103,7 +103,8 @@ pub fn create_params(task: &TaskAssignment, context: &NodeContext) -> Result<Cre
     })
 }
 
-/// Unset values fall back to the image's, then to the Engine's defaults.
+/// Converts a health check to the Engine's format. Unset values fall back to those of the image, and then to
+/// the Engine's defaults.
 fn health_config(config: &skep_model::HealthConfig) -> HealthConfig {
     let set = |value: i64| (value != 0).then_some(value);
     HealthConfig {
@@ -203,7 +204,7 @@ fn labels(task: &TaskAssignment, context: &NodeContext, name: &str) -> HashMap<S
         .collect()
 }
 
-/// `spec` is the task's container spec, with its templates expanded.
+/// Builds the container's `HostConfig`. `spec` is the task's container spec, with its templates expanded.
 fn host_config(
     task: &TaskAssignment,
     spec: &ContainerSpec,

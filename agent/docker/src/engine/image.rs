@@ -72,8 +72,8 @@ pub fn with_tag(image: &str) -> String {
     }
 }
 
-/// Decodes the header, which is base64-encoded JSON. Clients use either base64 alphabet. An invalid header is
-/// treated as no credentials, so that the registry reports what it requires.
+/// Decodes an `X-Registry-Auth` header, which is base64-encoded JSON. Clients use either base64 alphabet. An
+/// invalid header is treated as no credentials, so that the registry reports what it requires.
 fn credentials(header: &str) -> Option<DockerCredentials> {
     let bytes = URL_SAFE
         .decode(header)

@@ -17,8 +17,9 @@ use crate::core::driver_protocol::{self, NETWORK_ID_OPTION, VNI_OPTION};
 
 /// Label of an overlay's local network. Its value is the overlay's id. The API hides networks that have it.
 pub const OVERLAY_ID_LABEL: &str = "com.docker.skep.network";
-/// Label of a node-local network that another driver created for the swarm. Its value is the swarm's network
-/// id. A network with `config_from` cannot have labels.
+/// The label on a node-local network that was created for the swarm with another driver than Skep's. Its
+/// value is the network's id in the swarm. Networks with `config_from` lack it, because they cannot have
+/// labels.
 const NODE_LOCAL_LABEL: &str = "com.docker.skep.part";
 /// Marks a `docker_gwbridge` that Skep created.
 const GWBRIDGE_LABEL: &str = "com.docker.skep.gwbridge";
@@ -43,7 +44,8 @@ pub enum LocalNetworkError {
     },
     #[error("this node has a network of its own named {network} already (driver {driver})")]
     NameConflict { network: String, driver: String },
-    /// Transient: ends when the last container of the removed network is gone.
+    /// A removed network conflicts with this one, and still has containers. The error clears when the last of
+    /// them is gone.
     #[error("a removed network in the way of {network} still has containers on this node")]
     RemovalPending { network: String },
     #[error("containers of this node got onto network {network} while it was removed")]
@@ -80,7 +82,8 @@ impl Engine {
         let subnets = bridge.and_then(|bridge| bridge.ipam?.config).unwrap_or_default();
         Ok(subnets.into_iter().find_map(|config| {
             let subnet: ipnet::Ipv4Net = config.subnet?.parse().ok()?;
-            // After its first start, the Engine shows no gateway. The bridge then has the first address.
+            // After its very first start, the Engine reports no gateway. The bridge then has the subnet's
+            // first address.
             let gateway = config.gateway.filter(|gateway| !gateway.is_empty());
             gateway.or_else(|| Some(subnet.hosts().next()?.to_string()))
         }))
@@ -284,8 +287,8 @@ fn is_instance_of(existing: &Network, network: &NetworkAssignment) -> bool {
         && (!network.config_from.is_empty() || label == Some(&network.network_id))
 }
 
-/// A network with `config_from` may have no other settings (moby daemon/libnetwork/network.go,
-/// validateConfiguration).
+/// Builds the request that creates a node-local network. A network with `config_from` must have no other
+/// settings (moby daemon/libnetwork/network.go, validateConfiguration).
 fn node_local_request(network: &NetworkAssignment) -> NetworkCreateRequest {
     let request = NetworkCreateRequest {
         name: network.name.clone(),
@@ -361,8 +364,8 @@ pub fn local_network_request(network: &NetworkAssignment) -> NetworkCreateReques
     }
 }
 
-/// Checks for conflicts first, because Docker would reject an overlap without naming the other network, and
-/// would accept a duplicate name.
+/// Fails if the network's subnet or name conflicts with one of `others`. Docker's own checks are not enough:
+/// Docker rejects an overlap without naming the other network, and accepts a duplicate name.
 fn check_conflicts(network: &NetworkAssignment, others: &[Network]) -> Result<(), LocalNetworkError> {
     let no_subnet = || LocalNetworkError::NoSubnet {
         network: network.name.clone(),

@@ -24,7 +24,7 @@ const REFRESH_BACKOFF: Duration = Duration::from_secs(30);
 
 type Pull = BoxFuture<'static, Result<(), Arc<EngineError>>>;
 
-/// Image, credentials, and whether the node already has an image of that name.
+/// Identifies a pull: the image, the credentials, and whether the node already has an image of that name.
 type Key = (String, Option<String>, bool);
 
 pub struct Pulls {
@@ -48,7 +48,7 @@ impl Default for Pulls {
 
 impl Pulls {
     /// Joins the in-flight pull of this image, or starts one. The pull is cancelled when its last waiter is
-    /// dropped. With `present`, the node already has the image, and only checks for a newer one.
+    /// dropped. Set `present` if the node already has the image; the pull then only checks for a newer one.
     ///
     /// # Errors
     /// Returns the pull's [`EngineError`]. Layers that were already pulled are kept.

@@ -9,7 +9,8 @@ use bollard::models::{
 use super::create::label;
 use crate::core::container::{Container, Health, Phase};
 
-/// Returns `None` if the container does not belong to a task.
+/// Reads a container's state from an inspect response. Returns `None` if the container does not belong to a
+/// task.
 pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
     let config = response.config?;
     let test = config
@@ -63,16 +64,18 @@ fn dynamic_ports(label: Option<&String>) -> Vec<u32> {
     numbers.filter_map(|number| number.parse().ok()).collect()
 }
 
-/// Whether a health check could not start because the container was frozen for replication, a backup or a
-/// lease. Such a check says nothing about the task. runc says "cannot exec in a paused container", and crun
-/// "is paused".
+/// Whether a health check could not start because Skep had paused the container for replication, a backup or
+/// an expired lease. Such a check says nothing about the task. runc says "cannot exec in a paused container",
+/// and crun "is paused".
 fn failed_due_to_freeze(output: &str) -> bool {
     output.starts_with("OCI runtime exec failed") && output.contains("paused")
 }
 
-/// Returns `None` for a container that belongs to no task. A list entry has no process id, so the id is 0.
-/// Health and exit code come from the status text, such as "Up 2 minutes (healthy)" or "Exited (137) 5
-/// seconds ago" (moby container/state.go `State.String`).
+/// Reads a container's state from an entry of the container list. Returns `None` if the container belongs to
+/// no task.
+///
+/// The process id is 0, because list entries have none. Health and exit code come from the status text, such
+/// as "Up 2 minutes (healthy)" or "Exited (137) 5 seconds ago" (moby container/state.go `State.String`).
 pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
     let mut labels = summary.labels?;
     let task_id = labels.remove(label::TASK_ID)?;

@@ -40,8 +40,8 @@ impl Engine {
         }
     }
 
-    /// Sets [`label::DATA_ELSEWHERE`] if all `mounts` that appear local in the spec are really volumes with
-    /// another driver or with driver options.
+    /// Sets [`label::DATA_ELSEWHERE`] if none of the volumes that look local in `mounts` is really local. A
+    /// volume is not local if it has another driver, or driver options.
     pub async fn mark_data_elsewhere(
         &self,
         mounts: &[Mount],

@@ -13,7 +13,8 @@ use super::live_restore::{parse, read, render, replace};
 const HOSTS_KEY: &str = "hosts";
 /// The socket that systemd passes.
 const SYSTEMD_SOCKET: &str = "fd://";
-/// Prefix of the drop-in comment that records which `hosts` entry [`SYSTEMD_SOCKET`] replaced.
+/// The prefix of the undo comment in the systemd drop-in. The comment records which `hosts` entry was
+/// replaced by [`SYSTEMD_SOCKET`].
 const UNDO_PREFIX: &str = "# hosts had ";
 const NO_PREVIOUS_HOST: &str = "nothing";
 
@@ -25,7 +26,7 @@ pub struct Hosts {
     pub from_command_line: bool,
 }
 
-/// Where dockerd listens from its next start on.
+/// Where dockerd will listen after its next start.
 #[derive(Debug, Default)]
 pub struct ListenConfig {
     /// Why the socket cannot be moved, and the remedy.
@@ -48,7 +49,8 @@ pub const TCP_BYPASS_REMEDY: &str =
     "Have them use DOCKER_HOST=ssh://USER@HOST with the name of this host, which leads to Skep";
 
 impl Hosts {
-    /// `command` is dockerd's command line. `settings` is the content of `daemon.json`.
+    /// Finds dockerd's listen addresses. `command` is dockerd's command line, and `settings` is the content
+    /// of `daemon.json`.
     pub fn read(command: &str, settings: &str) -> Hosts {
         let by_options = parse_host_options(command);
         if !by_options.is_empty() {
@@ -130,8 +132,8 @@ fn is_default_socket(host: &str) -> bool {
         .is_some_and(|path| path.is_empty() || DEFAULT_SOCKET_PATHS.contains(&path))
 }
 
-/// Returns the settings changed to use systemd's socket, and the undo comment for the drop-in. Returns `None`
-/// if no change is needed.
+/// Changes the content of `daemon.json` so that dockerd uses systemd's socket. Returns the new content, and
+/// the undo comment for the systemd drop-in. Returns `None` if no change is needed.
 fn with_socket_activation(text: &str) -> anyhow::Result<Option<(String, String)>> {
     let mut settings = parse(text)?;
     let before = match settings.get_mut(HOSTS_KEY) {

@@ -51,7 +51,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     default_if_not_found(fs::read_to_string(path)).with_context(|| format!("read {}", path.display()))
 }
 
-/// Whether the file has the option, with either value.
+/// Whether `daemon.json` sets `live-restore`, to either value.
 pub(super) fn is_configured(path: &Path) -> anyhow::Result<bool> {
     let settings = parse(&read(path)?).with_context(|| path.display().to_string())?;
     Ok(settings.contains_key(LIVE_RESTORE_KEY))
@@ -75,7 +75,8 @@ pub fn enable(path: &Path) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Sets the option to `false`. Removing it is not enough, because a reload ignores missing options.
+/// Sets `live-restore` to `false`. Removing the option is not enough, because Docker ignores missing options
+/// when it reloads the file.
 ///
 /// # Errors
 /// Fails if the file cannot be read or written.
@@ -93,7 +94,7 @@ pub fn render_disabled(path: &Path) -> anyhow::Result<String> {
     Ok(render(&settings))
 }
 
-/// Removes the option, and the file if nothing else is in it.
+/// Removes `live-restore` from `daemon.json`. Removes the file if nothing else is in it.
 ///
 /// # Errors
 /// Fails if the file cannot be read or written.
@@ -104,7 +105,7 @@ pub fn remove_option(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Replaces the file atomically, because Docker does not start with a partly written one.
+/// Replaces `daemon.json` atomically, because Docker does not start with a partly written file.
 pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
     // Preserve a symlink, the mode and the owner: the file may contain passwords.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());

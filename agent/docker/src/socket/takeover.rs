@@ -24,13 +24,14 @@ use crate::engine::Engine;
 use crate::swarm_mode_cleanup;
 
 pub const DAEMON_JSON: &str = "/etc/docker/daemon.json";
-/// The drop-in's name during a release. systemd ignores it under this name.
+/// The path that the systemd drop-in is renamed to while [`release`] runs. systemd ignores the file under
+/// this name.
 const RELEASED_DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.released";
 /// Comment in the drop-in that tells `release` to switch live-restore off again.
 const LIVE_RESTORE_MARKER: &str = "# live-restore was off before.";
 const RELAY_UNIT: &str = "skep-docker.socket";
 const DOCKER_UNITS: [&str; 2] = ["docker.service", "docker.socket"];
-/// The max number of polls after a reload. Docker normally reads its settings within milliseconds.
+/// The max number of polls while waiting for Docker to reload its settings. That normally takes milliseconds.
 const MAX_RELOAD_POLLS: u32 = 50;
 
 /// Lets plain `docker` commands reach Skep.
@@ -100,8 +101,9 @@ pub async fn check() -> anyhow::Result<()> {
 }
 
 /// Removes live-restore from Docker's settings, because Docker does not start in Swarm mode with that option.
-/// [`release`] leaves the option set if [`take`] was interrupted before it recorded that the option had been
-/// off.
+///
+/// The option can still be set after [`release`]. That happens if [`take`] was interrupted before it recorded
+/// that the option had been off.
 ///
 /// # Errors
 /// Fails if the settings cannot be changed, or if Docker does not reload them.
@@ -160,10 +162,11 @@ async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every migration from Docker's Swarm mode takes over the socket, so Swarm's leftovers are removed here.
+/// Removes what Docker's Swarm mode has left on this host. This is part of the socket takeover, because every
+/// migration from Swarm mode includes that step.
 async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
-    // Up to version 20.10, an Engine with this option has overlay networks that are in use outside of Swarm
-    // mode.
+    // Remove nothing if `cluster-store` is set. Up to Engine 20.10, that option enables overlay networks
+    // outside of Swarm mode, and these are still in use.
     let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
     if command_line.contains("cluster-store") || settings.contains("cluster-store") {
         return Ok(());
@@ -370,9 +373,9 @@ async fn switch_live_restore_off() -> anyhow::Result<()> {
     live_restore::remove_option(Path::new(DAEMON_JSON))
 }
 
-/// Restarts Docker, and restarts the agent while Docker is stopped. The agent reads the Engine's socket path
-/// at its start, and Docker needs the agent's network driver at its own start. Continues after an error,
-/// because Docker must not stay down.
+/// Restarts Docker, and restarts the agent while Docker is stopped. The agent must restart to read the
+/// Engine's new socket path. It must start first, because Docker needs its network driver. Continues after an
+/// error, because Docker must not stay down.
 async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()> {
     // By default, systemd would also stop the units that require Docker, and would not start them again.
     let stop = [&["stop", "--job-mode=ignore-requirements"], &DOCKER_UNITS[..]].concat();

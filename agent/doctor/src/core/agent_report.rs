@@ -17,11 +17,11 @@ pub struct AgentReport {
 pub struct MemberInfo {
     pub address: IpAddr,
     pub is_manager: bool,
-    /// Empty in an IPv6 swarm.
+    /// The IPv4 addresses of the other nodes. Empty in an IPv6 swarm.
     pub peers: Vec<Ipv4Addr>,
     pub data_path_port: u16,
     /// UDP ports of WireGuard that are in use.
     pub tunnel_ports: Vec<u16>,
-    /// Whether ports are published and each has an allow list (`skep.ingress.allow`).
+    /// Whether the swarm publishes ports, and all of them have an allow list (`skep.ingress.allow`).
     pub is_limited: bool,
 }

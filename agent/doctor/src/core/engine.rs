@@ -101,8 +101,8 @@ fn no_live_restore() -> Finding {
     )
 }
 
-/// Parses the major and minor number of a version such as `20.10.24+dfsg1`. Any other format is not a
-/// release.
+/// Parses the major and minor number of a version such as `20.10.24+dfsg1`. Returns `None` for any other
+/// format, which release builds do not use.
 fn parse_version(version: &str) -> Option<(u32, u32)> {
     let mut parts = version.split('.');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))

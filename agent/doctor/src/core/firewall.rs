@@ -16,14 +16,15 @@ use super::{iptables, nft};
 /// Docker's chain for the user's own rules.
 const DOCKER_USER: &str = "DOCKER-USER";
 const FIREWALLD: &str = "inet firewalld";
-/// The manual equivalent of what the agent does automatically: trust Skep's interfaces in firewalld.
+/// The command that makes firewalld trust Skep's interfaces. The agent does the same automatically.
 const TRUST_INTERFACES_COMMAND: &str =
     "firewall-cmd --permanent --zone=trusted --add-interface=skep+ && firewall-cmd --reload";
 
 pub struct Facts {
     /// Errors from reading the rules. If there are any, the rules are incomplete.
     pub read_errors: Vec<String>,
-    /// The output of `iptables-save`, and that of the other iptables variant if it has rules.
+    /// The output of `iptables-save`, first for the iptables variant in use (legacy or nft). The other
+    /// variant's output follows if it has rules.
     pub saved: Vec<String>,
     /// What `nft --json list ruleset` prints.
     pub ruleset: Value,
@@ -125,7 +126,8 @@ fn check_ports(facts: &Facts) -> Option<Finding> {
     })
 }
 
-/// The firewalld zone that applies to the packet for which the table was parsed.
+/// Returns the firewalld zone that a packet falls into. `table` already records which rules match that
+/// packet.
 fn zone(table: &Table) -> &str {
     let zones = table.get("filter_INPUT_ZONES");
     let mut rules = zones.into_iter().flat_map(|chain| &chain.rules);
@@ -136,9 +138,9 @@ fn zone(table: &Table) -> &str {
     zone.unwrap_or("public")
 }
 
-/// Returns the table and rule that drop a container's packet. Skips iptables and firewalld, where Skep
-/// maintains its own accept rules. Skep cannot do that in other tables, or if dockerd has no `DOCKER-USER`
-/// chain.
+/// Returns the table and rule that drop a container's packet. Ignores iptables and firewalld, because Skep
+/// adds its own accept rules there. iptables is checked after all if dockerd has no `DOCKER-USER` chain for
+/// these rules.
 fn blocking_rule(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
     let is_ours = |name: &str, table: &Table| match name {
         "iptables" => packet.to.is_none() || table.contains_key(DOCKER_USER) || !facts.docker_runs,

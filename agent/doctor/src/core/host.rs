@@ -17,8 +17,8 @@ const MIN_FREE_INODES: u64 = 10_000;
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// Warning threshold for the conntrack and neighbour tables.
 const TABLE_FULL_PERCENT: u64 = 80;
-/// Certificates are renewed after 50 to 80 % of their lifetime. If less than 1/N of it is left, renewal must
-/// be failing.
+/// A certificate is reported when less than its lifetime divided by this is left. Renewal must be failing by
+/// then, because it is due after 50 to 80 % of the lifetime.
 const CERT_EXPIRY_DIVISOR: i64 = 10;
 
 #[derive(Debug, Default)]
@@ -36,7 +36,8 @@ pub struct Facts {
     /// The module directory of the running kernel exists.
     pub has_modules: bool,
     pub disks: Vec<(PathBuf, DiskSpace)>,
-    /// The tested path, and the duration of the fastest of a few small synced writes.
+    /// The directory in which synced writes were timed, and the duration of the fastest of a few small
+    /// writes.
     pub sync: Option<(PathBuf, Duration)>,
     /// Used and max entries of the conntrack table.
     pub connections: Option<(u64, u64)>,
@@ -45,11 +46,11 @@ pub struct Facts {
     pub has_time_service: bool,
     /// Ports that Skep needs but another process uses.
     pub ports_in_use: Vec<(&'static str, u16)>,
-    /// The nodes whose packets `rp_filter` drops, and the interface on which they arrive.
+    /// The interface on which `rp_filter` drops packets from other nodes, and the addresses of those nodes.
     pub rp_filtered: Option<(String, Vec<Ipv4Addr>)>,
     /// The certificate's issue and expiry times, in Unix seconds.
     pub certificate: Option<(i64, i64)>,
-    /// Unix seconds.
+    /// The current time, in Unix seconds.
     pub now: i64,
 }
 

@@ -5,7 +5,8 @@ use skep_host::core::iptables::split_words;
 
 use super::rule_eval::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
 
-/// Returns `None` if the text has no `filter` table.
+/// Parses the `filter` table, and records for each rule whether it matches `packet`. Returns `None` if the
+/// text has no such table.
 pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
     let mut lines = saved.lines().skip_while(|line| *line != "*filter");
     lines.next()?;

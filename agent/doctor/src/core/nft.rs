@@ -143,7 +143,7 @@ fn match_port(right: &Value, port: u16) -> RuleMatch {
             (Some(first), Some(last)) => RuleMatch::from_bool((first..=last).contains(&port)),
             _ => RuleMatch::Maybe,
         },
-        // The name of a set.
+        // The value is the name of a set, so the result is unknown.
         _ => RuleMatch::Maybe,
     }
 }

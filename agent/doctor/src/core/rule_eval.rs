@@ -73,9 +73,9 @@ pub struct Rule {
 
 #[derive(Clone, Debug, Default)]
 pub struct Chain {
-    /// `input` or `forward`, if packets enter the table here.
+    /// The chain's hook, `input` or `forward`. `None` if packets do not enter the table at this chain.
     pub hook: Option<String>,
-    /// If the chain's policy is to drop, the policy as shown to the user.
+    /// The text that shows the chain's policy to the user. `None` unless the policy is to drop.
     pub drop_policy: Option<String>,
     pub rules: Vec<Rule>,
 }
@@ -83,7 +83,7 @@ pub struct Chain {
 /// Chains by name.
 pub type Table = BTreeMap<String, Chain>;
 
-/// Ordered from least to most permissive.
+/// What a chain does with the packet. The variants are ordered from least to most permissive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     /// Holds the text of the rule that dropped the packet.
@@ -93,7 +93,8 @@ enum Verdict {
     Accepted,
 }
 
-/// Returns the rule that drops the packet for which the table was parsed.
+/// Returns the rule that drops a packet at `hook`, if any. `table` already records which rules match that
+/// packet.
 pub fn dropped_by(table: &Table, hook: &str) -> Option<String> {
     let entries = table.values().filter(|chain| chain.hook.as_deref() == Some(hook));
     let mut dropped = entries.filter_map(|chain| match evaluate(table, &chain.rules) {

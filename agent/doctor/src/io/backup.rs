@@ -16,7 +16,7 @@ pub async fn check() -> Option<Finding> {
     check_state(property(UNIT, "ActiveState")).await
 }
 
-/// `query` yields the unit's `ActiveState`.
+/// Returns a finding if the backup unit has failed. `query` yields the unit's `ActiveState`.
 async fn check_state(query: impl Future<Output = anyhow::Result<String>>) -> Option<Finding> {
     let result = timeout(SYSTEMD_TIMEOUT, query).await;
     let state = result.unwrap_or_else(|late| Err(late.into()));

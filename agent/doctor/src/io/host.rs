@@ -150,8 +150,8 @@ fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, DiskSpace)>> {
     Ok(disks)
 }
 
-/// Measures the latency of a synced write. Blocks. Returns zero for an unwritable disk, which [`disks`]
-/// reports.
+/// Measures the latency of a synced write. This call blocks. Returns zero if the disk is not writable,
+/// because [`disks`] reports that case.
 fn measure_sync_latency(directory: &Path) -> anyhow::Result<(PathBuf, Duration)> {
     let path = directory.join(format!(".doctor-{}", std::process::id()));
     let Ok(mut file) = File::create(&path) else {

@@ -46,7 +46,8 @@ pub enum AddressError {
 }
 
 impl AddressError {
-    /// Replaces `NotAnAddress` with `kind`, which names the option.
+    /// Turns the generic `NotAnAddress` into `kind`, an error that names the invalid option. Other errors are
+    /// unchanged.
     #[must_use]
     pub fn for_option(self, kind: AddressError) -> AddressError {
         if self == AddressError::NotAnAddress {
@@ -65,8 +66,8 @@ pub fn wildcard(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Widens a wildcard address so that it covers `advertised`. The docker CLI sends 0.0.0.0, which means both
-/// families in Go.
+/// Returns the address to listen on. A wildcard becomes the IPv6 wildcard if `advertised` is an IPv6 address.
+/// The docker CLI sends 0.0.0.0, which means both families in Go.
 pub fn listen_for(mut listen: SocketAddr, advertised: IpAddr) -> SocketAddr {
     if listen.ip().is_unspecified() && advertised.is_ipv6() {
         listen.set_ip(wildcard(advertised));

@@ -2,12 +2,12 @@
 //! must be free, and how much space a full disk must regain before it is used again.
 //! `agent/node/src/state_store.rs` reacts to the result.
 
-/// Bytes that must be free. The node needs less, but other programs write to the disk, too.
+/// The min free space, in bytes. The node needs less, but other programs write to the disk, too.
 const MIN_FREE_BYTES: u64 = 1 << 20;
 const MIN_FREE_INODES: u64 = 16;
 
-/// ext4 reports up to this many blocks as free that even root cannot use (`ext4_set_resv_clusters` in
-/// fs/ext4/super.c).
+/// The max number of blocks that ext4 reports as free although even root cannot use them
+/// (`ext4_set_resv_clusters` in fs/ext4/super.c).
 const EXT4_RESERVED_BLOCKS: u64 = 4096;
 
 /// The number of blocks that root can still write, given the `f_bfree` and `f_bavail` of statvfs(3).

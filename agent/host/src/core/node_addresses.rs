@@ -43,20 +43,21 @@ pub fn is_local_address(address: IpAddr, interfaces: &[Interface]) -> bool {
 }
 
 impl NodeAddresses {
-    /// Whether the advertised address belongs to another host. An address behind NAT was never on a NIC
-    /// (`was_on_nic` is false). Such an address remains valid as long as this host has the local data path
-    /// address.
+    /// Whether the advertised address belongs to another host.
+    ///
+    /// An address behind NAT was never on a local interface (`was_on_nic` is false). It counts as this host's
+    /// as long as this host has the local data path address.
     fn is_lost(&self, was_on_nic: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
         !is_local_address(self.advertise.ip(), interfaces)
             && (was_on_nic || !is_local_address(local_address(nat, self.data_path), interfaces))
     }
 
-    /// Returns the node's new addresses. A lost address is replaced by `preferred`, or else by the only
-    /// address of this host.
+    /// Returns the node's new addresses. An address that belonged to a lost host is replaced by `preferred`,
+    /// or else by the only address of this host.
     ///
     /// # Errors
-    /// Fails if an option is invalid or missing. A separate data path is never moved to another NIC
-    /// automatically.
+    /// Fails if an option is invalid or missing. If the data path has its own address, that address is never
+    /// replaced automatically.
     pub fn resolve(
         &self,
         options: &AddressOptions,

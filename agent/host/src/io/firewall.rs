@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns the output of `iptables-save`, starting with the variant in use. Includes the other variant only
-/// if it has rules or drops packets.
+/// Returns the output of `iptables-save`, first for the variant in use (legacy or nft). Includes the other
+/// variant only if it has rules or drops packets.
 ///
 /// # Errors
 /// An installed command fails.
@@ -27,8 +27,9 @@ pub async fn ip6tables_save() -> anyhow::Result<Vec<String>> {
     save_all_variants("ip6tables", "/proc/net/ip6_tables_names").await
 }
 
-/// The file `legacy_tables` lists the legacy variant's tables. It is checked first, because running the
-/// legacy command would create missing tables.
+/// Returns the rules of both variants of `program`, legacy and nft. `legacy_tables` is the file that lists
+/// the legacy variant's tables. It is read first, because running the legacy command would create missing
+/// tables.
 async fn save_all_variants(program: &str, legacy_tables: &str) -> anyhow::Result<Vec<String>> {
     let Some(in_use) = run(&format!("{program}-save"), &["-t", "filter"]).await? else {
         return Ok(Vec::new());

@@ -11,7 +11,7 @@ use rustls::crypto::ring::default_provider;
 
 use crate::error_format::chain;
 
-/// ACME requires clients to send a `User-Agent` header (RFC 8555, 6.1).
+/// The value of the `User-Agent` header, which ACME requires (RFC 8555, 6.1).
 const USER_AGENT_VALUE: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
 
 #[derive(Debug, thiserror::Error)]

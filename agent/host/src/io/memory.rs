@@ -25,7 +25,7 @@ pub fn disable_core_dumps() -> nix::Result<()> {
     set_dumpable(false)
 }
 
-/// Trims every minute.
+/// Returns unused memory to the kernel every minute.
 pub async fn trim_periodically() {
     loop {
         tokio::time::sleep(TRIM_INTERVAL).await;

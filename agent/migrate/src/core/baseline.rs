@@ -41,8 +41,8 @@ struct RunningTask {
 }
 
 impl Baseline {
-    /// Records the running tasks of the services in `state`. An earlier record with more tasks is kept unless
-    /// the service has changed, because the migration itself may have stopped these tasks.
+    /// Records the running tasks of the services in `state`. If an unchanged service now has fewer tasks, its
+    /// earlier record is kept, because the migration itself may have stopped those tasks.
     pub fn update(&mut self, state: &ClusterState, hosts: &Inventories) {
         let steady = state
             .services
@@ -114,7 +114,8 @@ fn spec_digest(spec: &ServiceSpec) -> String {
     STANDARD.encode(digest(&SHA256, &spec.encode_to_vec()))
 }
 
-/// Whether every task gets the same source for this mount. Skep replaces Docker's socket with its own.
+/// Whether every task gets the same source for this mount. Sockets do not count, because Skep replaces
+/// Docker's socket with its own.
 fn is_stable(mount: &Mount) -> bool {
     !mount.source.is_empty() && !mount.source.ends_with(".sock") && !has_variable_source(mount)
 }

@@ -44,7 +44,7 @@ pub enum KeyError {
 pub struct Keys(Vec<Key>);
 
 impl Keys {
-    /// `unlock_key` is ignored if the manager is not locked.
+    /// Reads the keys from a manager's key file. `unlock_key` is ignored if the manager is not locked.
     ///
     /// # Errors
     /// No key can be read from the file.

@@ -16,11 +16,11 @@ use skep_orchestrator::state::{is_job, mode_of, replicas_of};
 const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const DEFAULT_HEALTH_INTERVAL: Duration = Duration::from_secs(30);
 const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
-/// The assumed time to stop a container that handles its stop signal, and to start a container if no start
-/// could be measured.
+/// The assumed time to stop a container that handles its stop signal. It is also the assumed start time if no
+/// start could be measured.
 const ASSUMED_START_STOP_TIME: Duration = Duration::from_secs(1);
-/// Longer start times are ignored. Swarm creates a restarted task's container at once but starts it only
-/// after the restart delay of 5 s, so such times are misleading.
+/// The longest measured start time that is trusted. Longer times are misleading: Swarm creates a restarted
+/// task's container at once, but starts it only after the restart delay of 5 s.
 const MAX_MEASURED_START_TIME: Duration = Duration::from_millis(4500);
 /// Docker's assumed startup time, used if systemd has no record of it.
 const ASSUMED_DOCKER_START_TIME: Duration = Duration::from_secs(5);
@@ -157,8 +157,8 @@ fn add_start_time(downtime: &mut Downtime, specs: &[&ServiceSpec], measured: &Ho
         .collect();
     let count: u64 = specs.iter().map(|spec| task_count(spec)).sum();
     let times = measured.containers.iter().filter_map(|container| container.start);
-    // Containers that started together have slowed each other down, so the fastest start is the cost of one
-    // container.
+    // Use the fastest start as the cost of one container, because containers that started together slowed
+    // each other down.
     let fastest_start = times.filter(|time| *time < MAX_MEASURED_START_TIME).min();
     let rounds = u32::try_from(count.div_ceil(measured.cpus.max(1).into())).unwrap_or(u32::MAX);
     let source = if fastest_start.is_some() {

@@ -27,8 +27,8 @@ pub struct Export {
     pub notes: Vec<String>,
 }
 
-/// `services` and `networks` are the responses of `/services` and `/networks`. Returns `None` if the stack
-/// has no service.
+/// Exports a stack as a stack file. `services` and `networks` are the responses of `/services` and
+/// `/networks`. Returns `None` if the stack has no service.
 pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Export> {
     let specs = services.iter().map(|service| &service["Spec"]);
     let mut specs: Vec<&Value> = specs
@@ -65,7 +65,8 @@ pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Exp
     })
 }
 
-/// Docker CLI 20.10 reads version 3.9. A few settings need a newer version.
+/// Returns the stack file's format version. Docker CLI 20.10 reads version 3.9, but a few settings need a
+/// newer one.
 fn version(services: &Value) -> &'static str {
     let is_new = |service: &Value| {
         let mut networks = service["networks"].as_object().into_iter().flatten();

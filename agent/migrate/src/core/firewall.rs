@@ -51,7 +51,8 @@ impl FromStr for AllowRule {
 /// The result of translating the rules of all hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Firewall {
-    /// The labels to set, including the user's. A later entry overrides an earlier one.
+    /// The allow lists to set as labels, including those from `--allow`. A later entry overrides an earlier
+    /// one.
     pub allowed: Vec<AllowRule>,
     /// The rules in `DOCKER-USER`, grouped by host. Empty if no rule can block a packet.
     pub rules: Vec<String>,
@@ -65,10 +66,12 @@ pub fn has_rules(host: &HostRules) -> bool {
     !Host::read(host).lines().is_empty()
 }
 
-/// Combines the rules of `hosts` with the user's `--allow` options. No service becomes more open than it was
-/// on any host, unless an option says so. An option without a service name replaces the whole translation.
+/// Combines the firewall rules of `hosts` with the user's `--allow` options. No service becomes more open
+/// than it was on any host, unless an option says so. An option without a service name replaces all
+/// translated rules.
 ///
-/// The swarm's default admits only clients that all services admit, because a recreated service has no label.
+/// The swarm's default allow list admits only the clients that every service admits. A service that is
+/// recreated loses its label, and falls back to that default.
 pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> Firewall {
     let hosts: Vec<Host<'_>> = hosts.iter().map(Host::read).collect();
     let mut firewall = Firewall {
@@ -97,7 +100,7 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
                 Some(user_rule) => {
                     AddressSet::from_allow_list(&allow_list::parse(&user_rule.networks).unwrap_or_default())
                 }
-                // The label is in the service's stack file already.
+                // The service already has a valid label from its stack file.
                 None if existing_label.is_some_and(|label| allow_list::parse(label).is_ok()) => continue,
                 None => firewall.translate(old, &hosts, service),
             };
@@ -106,8 +109,8 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
         if default != AddressSet::all() {
             firewall.allow(None, &default);
         } else if hosts.len() == 1 {
-            // The labels can be omitted only for a single host. Several hosts migrate in steps, and an
-            // earlier step may have set a default. An open service then needs its own label.
+            // Everything is open, so a single host needs no labels. With several hosts, an earlier migration
+            // step may have set a default allow list, so open services keep their labels.
             firewall.allowed.clear();
         }
     }
@@ -145,7 +148,8 @@ impl Firewall {
         clients
     }
 
-    /// Adds a label, and returns its value. A list that is too long for a label admits nobody.
+    /// Adds an allow list label, and returns its value. If the list is too long for a label, the label admits
+    /// nobody.
     fn allow(&mut self, service: Option<&str>, clients: &AddressSet) -> String {
         let label = Some(clients.to_label()).filter(|label| allow_list::parse(label).is_ok());
         let networks = label.unwrap_or_else(|| NOBODY.to_string());

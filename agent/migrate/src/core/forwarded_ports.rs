@@ -27,8 +27,8 @@ pub fn forwardable_ports(state: &ClusterState, service: &Service) -> Vec<Forward
             from: BTreeSet::new(),
             to: BTreeSet::new(),
             allowed: allowed.iter().map(|network| network.net()).collect(),
-            // Docker Swarm's routing mesh hides the client's address, so only services with ports in host
-            // mode can depend on it.
+            // Only a port in host mode can depend on the client's address, because Docker Swarm's routing
+            // mesh hides it.
             needs_address: port.publish_mode() == PublishMode::Host,
         })
     };
@@ -59,9 +59,10 @@ fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static
     }
 }
 
-/// Whether `service` is a Traefik with a route that allows the hosts' addresses, but not those of Docker's
-/// routing mesh. In Docker Swarm, that route was closed to outside clients. In Skep, it would be open to any
-/// client whose connection a host forwards with its own source address.
+/// Whether port forwarding could expose a restricted route of the Traefik `service`. Such a route allows the
+/// hosts' addresses, but not those of Docker's routing mesh, so it was closed to outside clients in Docker
+/// Swarm. In Skep, a client could reach it through a host that forwards the connection with its own source
+/// address.
 pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
     if !service.spec.task.container.image.contains("traefik") {
         return false;

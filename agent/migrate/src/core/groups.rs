@@ -38,7 +38,8 @@ fn join(names: &BTreeSet<String>) -> String {
     Vec::from_iter(names.iter().map(String::as_str)).join(", ")
 }
 
-/// Every service is in exactly one group. The groups are sorted by their members.
+/// Splits the swarm's services into groups. Every service is in exactly one group. The groups are sorted by
+/// their members.
 pub fn groups(state: &ClusterState) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for service in state.services.values() {

@@ -35,8 +35,8 @@ pub struct Import {
     pub skipped: Vec<String>,
 }
 
-/// Returns the initial state for the first migrated host. It keeps all networks, so that no new network takes
-/// one of their subnets.
+/// Returns the initial Skep state for the first migrated host: `state` without services, tasks, secrets and
+/// configs. All networks are kept, so that no new network takes one of their subnets.
 pub fn without_services(state: &ClusterState) -> ClusterState {
     let mut state = state.clone();
     state.services.clear();
@@ -115,8 +115,8 @@ pub fn import(
             import.skipped.push(error.to_string());
         }
     }
-    // The scheduler runs between the commands. Pinned tasks go first, so that other tasks do not take the
-    // resources of their nodes.
+    // Import services with pinned tasks (tasks that must start on their old node) first. The scheduler runs
+    // between the commands, and other tasks could take the resources of those nodes.
     let mut services: Vec<_> = services().collect();
     services.sort_by_key(|service| {
         service

@@ -36,7 +36,7 @@ impl TaskContainer {
     }
 }
 
-/// Docker names an anonymous volume with 64 hexadecimal digits.
+/// Whether the volume is anonymous. Docker names such a volume with 64 hexadecimal digits.
 pub fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

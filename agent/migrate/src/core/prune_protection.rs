@@ -59,7 +59,8 @@ impl Hold {
         hex::encode(&digest.as_ref()[..6])
     }
 
-    /// Returns one line for each volume or image whose user is known.
+    /// Returns one line for each held volume or image, with the task or service that used it. Skips those
+    /// with no known task or service.
     pub fn lines(&self) -> Vec<String> {
         match self {
             Hold::LocalVolumes(volumes) => volumes
@@ -74,8 +75,8 @@ impl Hold {
     }
 }
 
-/// Returns the holds that the host needs besides the `existing` ones. `images` has the ids of the images that
-/// services refer to.
+/// Returns the holds (containers that prevent pruning) that the host needs besides the `existing` ones.
+/// `images` has the ids of the images that services refer to.
 ///
 /// All named volumes are held, because a worker cannot know which of them a service needs.
 pub fn missing(inventory: &Inventory, images: &BTreeSet<String>, existing: &[Hold]) -> Vec<Hold> {
@@ -116,16 +117,16 @@ pub fn missing(inventory: &Inventory, images: &BTreeSet<String>, existing: &[Hol
     holds
 }
 
-/// Returns false for a stopped container if its service also has a running one. The stopped one may belong to
-/// an earlier version.
+/// Whether the container belongs to the current version of its service. A stopped container does not count if
+/// the service also has a running one, because it may belong to an earlier version.
 fn is_current(inventory: &Inventory, task: &TaskContainer) -> bool {
     let mut running = inventory.tasks.iter().filter(|other| other.is_running);
     task.is_running || !running.any(|other| other.service_id == task.service_id)
 }
 
-/// Returns the holds that must remain after `holds` are released. They cover the volumes and images that a
-/// task used before the migration and that no container uses now, such as anonymous volumes or the volume of
-/// a finished job. `in_use` has the volumes and image ids of all other containers.
+/// Returns the holds that must remain when the migration releases `holds`. They protect volumes and images
+/// that a task used before the migration, but that no container uses now. Examples are anonymous volumes, and
+/// the volume of a finished job. `in_use` has the volumes and image ids of all other containers.
 pub fn retained(holds: &[Hold], in_use: &BTreeSet<String>) -> Vec<Hold> {
     let mut remaining = Vec::new();
     let mut volumes = BTreeMap::new();

@@ -23,7 +23,7 @@ pub fn is_global(spec: &ServiceSpec) -> bool {
     )
 }
 
-/// Global services mount these directories to monitor their hosts, often without `read_only`.
+/// System directories that global services mount to monitor their hosts, often without `read_only`.
 const SYSTEM_DIRS: [&str; 7] = [
     "/proc",
     "/sys",
@@ -34,7 +34,7 @@ const SYSTEM_DIRS: [&str; 7] = [
     "/var/lib/docker",
 ];
 
-/// These paths exist on every host, and services mount them read-only.
+/// Paths that exist on every host, and that services mount read-only.
 const COMMON_HOST_PATHS: [&str; 8] = [
     "/etc/localtime",
     "/etc/timezone",
@@ -134,8 +134,8 @@ pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) ->
     let running = tasks
         .iter()
         .filter(|task| has_data && task.service_id == service.id && task.is_desired() && !is_job(spec));
-    // Pins are ignored for a global service, whose tasks migrate with their hosts, and for a service without
-    // replicas, which starts no tasks.
+    // A pin ties a task to its old node. Pins do not matter for a global service, whose tasks migrate with
+    // their hosts. Nor do they matter for a service without replicas, which starts no tasks.
     let starts_pinned = !is_global(spec) && (is_job(spec) || replicas_of(spec) > 0);
     let pins = service
         .import

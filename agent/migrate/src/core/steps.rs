@@ -190,7 +190,7 @@ impl MigrationState<'_> {
     }
 
     /// Whether one of the `moved` nodes can run the service. Until an old manager has been migrated, a former
-    /// worker manages Skep's swarm. That node does not meet the constraint `node.role==worker`.
+    /// worker manages Skep's swarm. As a manager, it does not meet the constraint `node.role==worker`.
     fn has_host(&self, spec: &ServiceSpec, moved: &Ids) -> bool {
         let nodes = || self.nodes.iter().filter(|node| moved.contains(&node.id));
         let hosts: Vec<&Node> = nodes().filter(|node| can_run_on(spec, node)).collect();

@@ -66,8 +66,8 @@ pub enum Kind {
     Extension,
 }
 
-/// Each kind with its display name, its field number in a `StoreSnapshot`, and its field number in a
-/// `StoreAction`.
+/// All kinds of objects. Each has its display name, its field number in a `StoreSnapshot`, and its field
+/// number in a `StoreAction`.
 const KINDS: [(Kind, &str, u64, u64); 10] = [
     (Kind::Cluster, "swarm", 5, 6),
     (Kind::Node, "node", 1, 2),
@@ -214,7 +214,8 @@ impl Store {
         Some(())
     }
 
-    /// `unconfirmed` is `None` for an entry that is known to be committed.
+    /// Applies the actions of one log entry to the stored objects. `unconfirmed` is `None` if the entry is
+    /// known to be committed.
     fn change_objects(&mut self, request: &[u8], unconfirmed: Option<UnconfirmedPolicy>) -> Option<()> {
         for action in Message::parse(request)?.all_bytes(2) {
             let mut action = Message::parse(action)?;

@@ -30,8 +30,8 @@ use super::swarmkit::OldSwarm;
 /// The network drivers that Skep knows. With any other driver, each node creates its own local network.
 const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "null"];
 
-/// `skep migrate run` drains a single host before it stops Docker. This node label records the availability
-/// from before the drain.
+/// The node label that records a node's availability from before the drain. `skep migrate run` drains a
+/// single host before it stops Docker.
 pub const AVAILABILITY_LABEL: &str = "skep.migrate.availability";
 
 pub struct Translation {

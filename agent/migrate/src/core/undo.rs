@@ -103,7 +103,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Networks, secrets and configs cannot be changed, so Docker's object of the same name is removed first.
+    /// Adds the steps that create a network, secret or config. These objects are immutable, so Docker's
+    /// object of the same name is removed first.
     fn create(&mut self, dependency: Dependency, step: Step) {
         let title = dependency.title();
         if let Some(user) = self.unchanged_user(&dependency) {

@@ -31,8 +31,8 @@ use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{TranslateOptions, Translation, translate};
 use crate::io::swarm_dir;
 
-/// Stores Docker's data root while `skep migrate` has Docker stopped. The file need not survive a reboot,
-/// because Docker then runs again.
+/// The file that stores the path of Docker's data root while `skep migrate` has Docker stopped. The file need
+/// not survive a reboot, because Docker then runs again.
 const DATA_ROOT_FILE: &str = "/run/skep-migrate.data-root";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -50,7 +50,8 @@ pub struct SourceOptions {
 }
 
 impl SourceOptions {
-    /// Options that include the swarm's very last change, as the manager itself does when it resumes.
+    /// Returns options that also read the swarm's last, possibly unconfirmed change. The old manager applies
+    /// that change too when it resumes.
     pub fn newest(key_file: Option<PathBuf>) -> SourceOptions {
         SourceOptions {
             key_file,
@@ -82,8 +83,8 @@ pub async fn docker_swarm_dir() -> PathBuf {
     root.join("swarm")
 }
 
-/// Saves Docker's data root. Call this before stopping Docker: a stopped Engine cannot be queried, and
-/// daemon.json does not have a path that was set with `dockerd --data-root`.
+/// Saves the path of Docker's data root. Call this before stopping Docker, because a stopped Engine cannot be
+/// queried. daemon.json is no substitute: it lacks a path that was set with `dockerd --data-root`.
 pub async fn remember_data_root() -> anyhow::Result<()> {
     let root = Engine::new(engine_socket(None)).info().await?.data_root;
     disk::replace_unsynced(Path::new(DATA_ROOT_FILE), root.as_os_str().as_encoded_bytes())
@@ -179,8 +180,8 @@ impl SwarmReader {
         })
     }
 
-    /// Switches to reading a running swarm whose services are being migrated one by one. Returns `choices`
-    /// with the user's options added.
+    /// Switches to reading a running swarm whose services are being migrated one by one. Adds the user's
+    /// `--allow` options to `choices`, and returns the result.
     pub fn follow(&mut self, mut choices: TranslationInputs) -> TranslationInputs {
         choices
             .allow
@@ -193,8 +194,8 @@ impl SwarmReader {
         choices
     }
 
-    /// Checks whether this host's Docker swarm has a leader. A leader will commit the swarm's last change,
-    /// which the files alone cannot show.
+    /// Records whether this host's Docker swarm has a leader. If so, the swarm's last change will be
+    /// committed. The files alone cannot show that.
     pub async fn detect_leader(&mut self, swarm_dir: &Path) {
         self.has_leader =
             is_in_docker_swarm(swarm_dir) && EngineApi(&engine_socket(None)).get("/nodes").await.is_ok();

@@ -40,7 +40,7 @@ impl EngineApi<'_> {
         Ok(list(&self.get(&format!("{path}?filters={filters}")).await?).to_vec())
     }
 
-    /// `login` is the value of `X-Registry-Auth`.
+    /// Sends a POST request. `login` is the value of the `X-Registry-Auth` header.
     pub async fn post(self, path: &str, body: &Value, login: Option<&str>) -> anyhow::Result<()> {
         self.call(Method::POST, path, Some(body), login)
             .await?
@@ -48,7 +48,7 @@ impl EngineApi<'_> {
             .map(drop)
     }
 
-    /// Deleting a missing object is not an error.
+    /// Deletes the object at `path`. A missing object is not an error.
     pub async fn delete(self, path: &str) -> anyhow::Result<()> {
         self.call(Method::DELETE, path, None, None)
             .await?

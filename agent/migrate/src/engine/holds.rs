@@ -77,8 +77,8 @@ async fn acquire_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
     }
 }
 
-/// Removes the holds. Volumes and images that no container uses after the migration stay protected by a
-/// stopped container, and are printed.
+/// Removes the containers that protect against pruning. If no container uses a volume or image after the
+/// migration, it is printed, and a stopped container keeps protecting it.
 pub async fn release() -> anyhow::Result<()> {
     let containers = inventory::containers().await?;
     let holds = parse_holds(&containers)?;
@@ -167,7 +167,8 @@ async fn create(name: &str, body: &Value) -> anyhow::Result<()> {
     created.with_context(|| format!("create the container {name}"))
 }
 
-/// The body of a container that uses the held volumes or image. It has no runnable program.
+/// Builds the create request for a container that uses the held volumes or image. The container has no
+/// runnable program.
 fn container_body(hold: &Hold) -> Value {
     let mount = |volume: &String| {
         let target = format!("/volumes/{volume}");
@@ -180,8 +181,8 @@ fn container_body(hold: &Hold) -> Value {
     })
 }
 
-/// Returns the body of a container that runs the host's `sleep` with the host's libraries, so that no program
-/// from the image runs. Docker starts this container before it serves its API or starts any task.
+/// Builds the create request for a container that runs the host's `sleep` with the host's libraries, so that
+/// no program from the image runs. Docker starts this container before it serves its API or starts any task.
 fn idle_container(hold: &Hold) -> anyhow::Result<Value> {
     let mut body = container_body(hold);
     body["Labels"] = json!({LABEL: serde_json::to_string(hold)?});

@@ -137,7 +137,7 @@ pub async fn run(
     finish(&baseline, compared).await
 }
 
-/// Ends the protection from pruning, unless the comparison has failed.
+/// Ends the protection from pruning if all tasks run as before. `compared` is the result of that check.
 async fn finish(baseline: &BaselineFile, compared: anyhow::Result<()>) -> anyhow::Result<()> {
     compared.context(verify::FAILED)?;
     say!("\n{}", verify::PASSED);

@@ -37,7 +37,7 @@ fn is_pulled(image: &Value) -> bool {
         .any(|digest| !text(digest).ends_with(&id))
 }
 
-/// `hosts` are pairs of host name and inventory.
+/// Prints the anonymous volumes of running tasks. `hosts` yields each host's name and inventory.
 pub fn show_anonymous_volumes<'a>(hosts: impl IntoIterator<Item = (&'a str, &'a Inventory)>) {
     if let Some(text) = anonymous_volumes(hosts) {
         say!("{text}\n");
@@ -54,8 +54,8 @@ pub async fn containers() -> anyhow::Result<Vec<Value>> {
     .to_vec())
 }
 
-/// Returns `None` if the container belongs to no service, or to one of Skep's internal services. The agent
-/// creates the images and files of internal services itself.
+/// Parses a task's container. Returns `None` if the container belongs to no service, or to one of Skep's
+/// internal services. The agent creates the images and files of internal services itself.
 pub fn task(container: &Value) -> Option<TaskContainer> {
     if text(&container["Image"]).starts_with("skep-own:") {
         return None;

@@ -306,7 +306,7 @@ pub async fn run(
     }
 }
 
-/// Fails if a service that is not migrated may have data on one of `hosts`. The plan does not track that
+/// Fails if a service that cannot be migrated may have data on one of `hosts`. The plan does not track that
 /// service's data, so a drain could restart the service on an empty volume.
 fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
     let old = &observed.old;
@@ -337,8 +337,8 @@ async fn run_steps(
     consent: &ConsentOptions,
     until: Option<&str>,
 ) -> anyhow::Result<()> {
-    // If a service does not start, the migration stops. The first step of the next run does not wait for the
-    // service, so the user can continue without it.
+    // Wait for the migrated services only after a step of this run. If a service does not start, the
+    // migration stops, and the user can run the command again to continue without it.
     let mut has_stepped = false;
     loop {
         if let Phase::Switching { hosts, services } = migrator.record.phase.clone() {
@@ -429,7 +429,7 @@ async fn finish(migrator: &mut Migrator) -> anyhow::Result<()> {
             &observed.skep.services.keys().cloned().collect(),
         )
     };
-    // After a timeout, the comparison names the missing tasks without waiting again.
+    // If this wait times out, the final check lists the missing tasks without waiting again.
     let timeout = match migrator.wait_until(TASK_TIMEOUT, missing).await {
         Ok(_) => verify::START_TIMEOUT,
         Err(error) => {

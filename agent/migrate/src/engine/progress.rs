@@ -18,7 +18,7 @@ pub async fn get(path: &str) -> anyhow::Result<Value> {
     skep_client::get(path).await
 }
 
-/// The object counts of a swarm.
+/// The numbers of services, secrets, configs and running tasks in a swarm.
 #[derive(serde::Serialize, serde::Deserialize)]
 pub struct Counts {
     services: usize,
@@ -28,7 +28,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Also counts the objects that are not migrated.
+    /// Counts the old swarm's objects, including those that are not migrated.
     pub fn from_swarm(old: &OldSwarm) -> Counts {
         let count = |kind: &str| {
             old.titles

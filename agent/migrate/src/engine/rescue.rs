@@ -36,7 +36,8 @@ pub async fn leave(yes: bool) -> anyhow::Result<()> {
         "This host leaves its swarm, and its tasks are killed. Go on?",
     )?;
     let swarm_dir = docker_swarm_dir().await;
-    // On a host that has left already, no container shows which images the services need.
+    // If this host has already left its swarm, no container shows which images the services need. Protect all
+    // images that were not pulled from a registry in that case.
     let inventory = inventory::read().await?;
     let images = match inventory.tasks.is_empty() {
         true => inventory.local_images,

@@ -57,7 +57,8 @@ impl SealedState {
         ))
     }
 
-    /// The key is deleted last, because an interrupted command could not resume from a state without its key.
+    /// Deletes the state, and then its key. In the other order, an interrupted command could be left with a
+    /// state that it cannot decrypt.
     pub fn delete(&self) -> anyhow::Result<()> {
         for path in [
             &disk::temp_path(&self.file),

@@ -78,7 +78,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         true => Some(write_back::skep_state().await?),
         false => None,
     };
-    // An interrupted `undo` may have drained the node. The saved state then predates that drain.
+    // Prefer the saved state if an interrupted `undo` has drained the node, because that state is from before
+    // the drain.
     let is_current = running
         .as_ref()
         .is_some_and(|skep| !(drain::is_drained(skep) && sealed_state.exists()));
@@ -114,7 +115,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `running` is Skep's swarm, if this host is still in it.
+/// Returns this host to its Docker swarm. `running` is the state of Skep's swarm, if this host is still in
+/// it.
 async fn roll_back(
     reader: &mut SwarmReader,
     swarm_dir: &Path,
@@ -122,7 +124,8 @@ async fn roll_back(
     changes: Option<&Changes>,
 ) -> anyhow::Result<()> {
     if saved_swarm_dir(swarm_dir).exists() {
-        // Docker may return to earlier images, and this host may have left Skep's swarm without `undo`.
+        // Protect the old services' images, because Docker may go back to them. This is also needed if the
+        // host has left Skep's swarm without `undo`.
         let old = reader.read_quietly(&saved_swarm_dir(swarm_dir))?;
         let images = old
             .services
@@ -144,7 +147,8 @@ async fn roll_back(
     start_standalone_containers().await.and(written)
 }
 
-/// Returns false if the host is not in a Skep swarm. Fails if that swarm is locked or has other nodes.
+/// Whether this host is the only node of a Skep swarm. Returns false if it is in no Skep swarm. Fails if the
+/// swarm is locked or has other nodes.
 fn is_alone_in_skep(info: &Value) -> anyhow::Result<bool> {
     ensure!(
         !is_member(info) || info["Swarm"]["Nodes"] == 1,

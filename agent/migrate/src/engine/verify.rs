@@ -41,7 +41,7 @@ impl BaselineFile {
         disk::exists(&self.0)
     }
 
-    /// The baseline is empty if there is no file.
+    /// Loads the baseline. It is empty if there is no file.
     pub fn load(&self) -> anyhow::Result<Baseline> {
         let reading = || format!("read {}", self.0.display());
         match if_found(disk::read(&self.0)).with_context(reading)? {

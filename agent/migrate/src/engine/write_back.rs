@@ -22,7 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_UPDATE_ATTEMPTS: u32 = 10;
 /// The max number of rounds of comparing and applying the remaining steps.
 const MAX_ROUNDS: u32 = 3;
-/// How long Docker may refuse a network because the containers of its predecessor are still being removed.
+/// How long to retry creating a network. Docker refuses it while the containers of the network that it
+/// replaces are still being removed.
 const NETWORK_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Docker is given to create and schedule tasks.
 const SCHEDULING_DELAY: Duration = Duration::from_secs(1);
@@ -75,7 +76,8 @@ async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
             return Err(error.context(step.to_string()));
         }
         say!("  Docker refuses: {error}");
-        // A service that never moved to Skep may still use the object.
+        // A failed removal is not an error, because a service that never moved to Skep may still use the
+        // object.
         if !matches!(step, Step::RemovePayload(..) | Step::RemoveNetwork(_)) {
             failures.push(format!("{step}: {error}"));
         }
@@ -191,7 +193,7 @@ pub async fn update(
     }
 }
 
-/// `force` is added to Docker's counter of forced updates.
+/// Updates a Docker service to `spec`. `force` is added to the service's `ForceUpdate` counter.
 async fn update_service(api: EngineApi<'_>, spec: &ServiceSpec, force: u64) -> anyhow::Result<()> {
     let path = object_path(api, "/services", &spec.name).await?;
     let new = with_ids(api, spec).await?;
@@ -213,7 +215,8 @@ fn set_settings(current: &mut Value, spec: &ClusterSpec) {
     current["CAConfig"]["NodeCertExpiry"] = json!(spec.ca.node_cert_expiry);
 }
 
-/// Docker finds networks by name, but needs the ids of secrets and configs.
+/// Returns the spec as JSON, with Docker's ids for its secrets and configs. Networks need no ids, because
+/// Docker finds them by name.
 async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Value> {
     let mut spec = spec.clone();
     let container = &mut spec.task.container;
@@ -223,7 +226,7 @@ async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Valu
     ];
     for (kind, references) in all {
         for reference in references {
-            // Docker refuses the service if the id is empty.
+            // A missing object gets an empty id, so Docker refuses the service.
             reference.id = find_id(api, collection_path(kind), &reference.name)
                 .await?
                 .unwrap_or_default();

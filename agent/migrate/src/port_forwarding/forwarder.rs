@@ -14,8 +14,8 @@ use skep_network::io::{iptables, nft, policy_routes};
 
 use super::health_check;
 
-/// The max number of health check rounds for a new table before a port is left without targets. Other hosts
-/// may receive the table slightly later.
+/// The max number of health check rounds that run for a new table while a port has no target. Several rounds
+/// are needed because other hosts may receive the table slightly later.
 const INITIAL_CHECK_ROUNDS: u32 = 3;
 
 #[derive(Debug)]
@@ -49,7 +49,8 @@ impl PortForwarder {
         (self.host, self.logged) = (host, None);
     }
 
-    /// Adds what is missing after a boot, a start of Docker or a reload of the firewall.
+    /// Restores the rules and routes that are missing after a boot, a start of Docker or a reload of the
+    /// firewall.
     pub async fn repair(&mut self) -> anyhow::Result<()> {
         iptables::add_forwarded_rule().await?;
         policy_routes::run_batch(&rules::routes(&self.host)).await?;

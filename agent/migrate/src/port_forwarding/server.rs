@@ -35,7 +35,8 @@ pub struct Server {
     last_error: Option<String>,
 }
 
-/// Never returns. The rules stay in force when the task ends.
+/// Serves requests, and keeps the forwarding rules installed. Never returns. The rules stay in force if this
+/// async task is dropped.
 pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
     let stored = PortForwardingFile::new(&state_dir).load().unwrap_or_else(|error| {
         tracing::error!(error = %chain(&error), "no ports are passed on: run `skep migrate status` where the move was started");
@@ -100,7 +101,7 @@ impl Server {
                 forwarder::remove(&self.state_dir).await?;
             }
         }
-        // The data plane reads the stored table.
+        // Update the data plane too, because it depends on the stored table.
         self.driver.apply_if_running().await?;
         Ok(self
             .forwarder

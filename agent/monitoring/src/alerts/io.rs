@@ -17,11 +17,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 4096;
 /// Max characters of a response that are shown to users.
 const MAX_EXCERPT_CHARS: usize = 200;
-/// Any substring of this length that also occurs in a secret is redacted from a response, because a server
-/// may echo a secret truncated or escaped.
+/// The length of the shortest fragment of a secret that is redacted from a response. Fragments count too,
+/// because a server may echo a secret truncated or escaped.
 const REDACT_WINDOW: usize = 8;
 
-/// These errors contain neither the webhook's address nor its token, because both are secrets.
+/// Why an alert could not be posted. The error contains neither the webhook's address nor its token, because
+/// both are secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum PostError {
     #[error(transparent)]

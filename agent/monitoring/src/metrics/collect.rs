@@ -28,8 +28,8 @@ use crate::health;
 use crate::stats::io::{MemoryUse, interfaces, memory};
 use crate::stats::{measure, task_pids};
 
-/// How long a manager's state still counts as current without a leader. This is longer than an election
-/// takes.
+/// How long a manager's state still counts as current after the manager has lost its leader. This is longer
+/// than an election takes.
 const ELECTION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The sources of all metrics.
@@ -123,7 +123,7 @@ pub fn swarm(
     }
 }
 
-/// The tasks' containers that run here, and the host.
+/// Collects the statistics of this node's task containers, and of the host.
 pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
     let context = &source.context;
     let mut measure = measure(&source.host_context, Some(context)).await;

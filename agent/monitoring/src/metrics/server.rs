@@ -31,8 +31,8 @@ use super::core::access::{forbidden_message, may_read};
 #[cfg(test)]
 mod tests;
 
-/// Allowed and denied clients are limited separately. All containers on a remote node count as one client,
-/// because they share that node's address.
+/// The connection limits. They apply separately to allowed and to denied clients. All containers on a remote
+/// node count as one client, because they share that node's address.
 const CONNECTION_LIMITS: Limits = Limits {
     max_total: 64,
     max_per_client: 16,

@@ -70,7 +70,8 @@ pub struct DiskStats {
 
 /// Parses `/proc/diskstats` into counters by device, including partitions.
 pub fn parse_diskstats(text: &str) -> BTreeMap<String, DiskStats> {
-    /// Always 512 bytes, whatever the disk's real sector size (Documentation/admin-guide/iostats.rst).
+    /// The size of a sector in `/proc/diskstats`. It is always 512 bytes, whatever the disk's real sector
+    /// size (Documentation/admin-guide/iostats.rst).
     const SECTOR_SIZE: u64 = 512;
     let read = text.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();

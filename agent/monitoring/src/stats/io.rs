@@ -18,7 +18,8 @@ const TICK_NS: u64 = 10_000_000;
 /// page-aligned number.
 const NO_LIMIT: u64 = 1 << 62;
 
-/// Returns `None` for a missing file: the container has ended, or the kernel lacks this counter.
+/// Reads a counter file. Returns `None` if it is missing, because the container has ended or the kernel lacks
+/// this counter.
 fn read_text(path: impl AsRef<Path>) -> Option<String> {
     read_to_string(path).ok()
 }

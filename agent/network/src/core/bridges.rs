@@ -53,8 +53,8 @@ impl Bridges {
     }
 }
 
-/// The lowest alias. The first eighth of the subnet is left to Docker, which assigns addresses from the
-/// bottom.
+/// The lowest alias address in the bridge's subnet. The first eighth of the subnet is left to Docker, which
+/// assigns addresses from the bottom.
 pub fn first_alias(bridge: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from_bits(
         bridge
@@ -77,7 +77,7 @@ pub fn alias_routes(bridge: Ipv4Net) -> Ipv4Subnets {
     Ipv4Subnets::new(first_alias(bridge), bridge.broadcast(), 0)
 }
 
-/// Warns if an endpoint has no alias although it should have one.
+/// Warns if an endpoint should have an alias address on `docker_gwbridge`, but has none.
 pub fn missing_aliases(
     entry: Option<&GwbridgeEntry>,
     locals: &BTreeMap<String, ConnectedEndpoint>,

@@ -22,8 +22,8 @@ use self::path_check::{PathCheck, PathFailure};
 use crate::core::peer_addresses;
 use crate::core::tunnel::encrypted_mtu;
 
-/// How long a newly joined node may stay silent before a fault is reported. This time is added to the 5 s
-/// that the probes need.
+/// How long a newly joined node may stay silent before a fault is reported. This is in addition to the 5 s
+/// that the liveness probes need to detect the silence.
 const NEW_NODE_SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait before reporting a fault when an established node is silent. Its agent may be restarting,
 /// or its host may be dead. The managers need 15 s to notice a dead host.
@@ -32,9 +32,9 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 const KEY_EXCHANGE_DELAY: Duration = Duration::from_secs(5);
 /// A node counts as new for this long after its network first comes up.
 const NEW_NODE_PERIOD: Duration = Duration::from_secs(60);
-/// The intervals between tests of a working path. Paths to this node's two neighbours use
-/// `NEIGHBOUR_TEST_INTERVAL`, so that a newly closed port is noticed within a minute. All other paths use
-/// `TEST_INTERVAL`. When one path seems broken, all paths are tested at once.
+/// The interval between tests of a working path to one of this node's two neighbours. It is short, so that a
+/// newly closed port is noticed within a minute. Other paths use `TEST_INTERVAL`. When one path seems broken,
+/// all paths are tested at once.
 const NEIGHBOUR_TEST_INTERVAL: Duration = Duration::from_secs(15);
 const TEST_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -84,8 +84,8 @@ pub struct Packet {
 pub type TunnelAddresses = BTreeMap<u32, Vec<Ipv4Addr>>;
 
 impl ConnectivityChecker {
-    /// Set `is_new` if this node has just joined the swarm. `first_run_id` seeds the ids of test runs, and
-    /// should differ at each agent start.
+    /// Creates a checker. Set `is_new` if this node has just joined the swarm. `first_run_id` seeds the ids
+    /// of test runs, and should differ at each agent start.
     pub fn new(self_index: u32, is_new: bool, first_run_id: u64) -> Self {
         Self {
             self_index,
@@ -171,8 +171,8 @@ impl ConnectivityChecker {
                     peer.failure_before_silence = peer.plain.as_ref().and_then(PathCheck::failure);
                 }
                 (None, Some(since)) => {
-                    // After a short silence, the faults found during it are discarded. The peer's agent may
-                    // just have restarted.
+                    // The peer responds again. If its silence was short, discard the faults found meanwhile,
+                    // because its agent may just have restarted.
                     if now < since + peer.silence_timeout(now) {
                         let before = peer.failure_before_silence;
                         peer.plain
@@ -330,9 +330,10 @@ impl TestedPeer {
         }
     }
 
-    /// Adds the faults between this node and the peer to `faults`. `is_outbound_broken` means that this
-    /// node's packets fail to reach some nodes. In that case, a peer that sends no tests has probably
-    /// received nothing from this node either.
+    /// Adds the faults between this node and the peer to `faults`.
+    ///
+    /// `is_outbound_broken` means that this node's packets fail to reach some nodes. A peer that sends no
+    /// tests is then probably one of those nodes.
     fn faults(
         &self,
         self_index: u32,

@@ -2,17 +2,18 @@
 
 use std::net::Ipv4Addr;
 
-/// The link-local address at which containers reach their node's metrics. It also serves DNS until the node's
-/// DNS listens on the container's loopback.
+/// The link-local address at which containers reach their node's metrics. Containers also send DNS queries
+/// here, until the node's DNS server listens on their own loopback.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
-/// When a node itself connects to a published port, the connection is redirected to this placeholder address.
+/// The placeholder address to which a node's own connections to published ports are redirected.
 pub const MESH_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The VNI of routing mesh packets on their first hop. VNIs below 16 are free, because the swarm's networks
 /// do not use them.
 pub const MESH_VNI: u32 = 1;
 /// The VNI of routing mesh packets that were already forwarded once.
 pub const MESH_VNI_FORWARDED: u32 = 2;
-/// A file in the run directory. The network namespace of encrypted networks is mounted on this file.
+/// The name of the file in the run directory on which the network namespace for encrypted networks is
+/// mounted.
 pub const NAMESPACE_FILE: &str = "tunnel.net";
 /// The default UDP port of VXLAN. A swarm can be configured with another port.
 pub const VXLAN_PORT: u16 = 4789;

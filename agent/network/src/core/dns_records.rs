@@ -43,9 +43,10 @@ pub fn table(assignments: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) 
 struct TableBuilder<'a> {
     assignments: &'a Assignments,
     containers: BTreeMap<String, Container<'a>>,
-    /// By network id.
+    /// The services on each network, by network id.
     services: BTreeMap<&'a str, Vec<&'a ServiceAssignment>>,
-    /// By network id. Draining endpoints are omitted, because names do not resolve to them.
+    /// The endpoints on each network, by network id. Draining endpoints are omitted, because names do not
+    /// resolve to them.
     endpoints: BTreeMap<&'a str, Vec<&'a EndpointAssignment>>,
 }
 
@@ -56,20 +57,20 @@ struct Container<'a> {
     /// Whether to query Docker's resolver in the container, which may know names that the node's DNS servers
     /// do not.
     uses_docker_resolver: bool,
-    /// Whether the container has `NET_ADMIN`, and so may run a VPN. Queries that the node forwarded would
-    /// bypass the container's tunnel and firewall.
+    /// Whether the container has `NET_ADMIN`, and so may run a VPN. If the node forwarded such a container's
+    /// queries, they would bypass the container's tunnel and firewall.
     has_net_admin: bool,
     service_id: &'a str,
-    /// See [`Client::links`].
+    /// The aliases of `--link`, by network id. See [`Client::links`].
     links: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl<'a> TableBuilder<'a> {
     fn new(assignments: &'a Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
         let mut containers: BTreeMap<String, Container> = BTreeMap::new();
-        // Clients come from task assignments, not endpoints: a task sends queries from its start to its end,
-        // but has an endpoint only while it runs. Ended tasks are omitted, because their addresses may have
-        // been reassigned.
+        // Find the DNS clients in the task assignments, not in the endpoints: a task sends queries from its
+        // start to its end, but has an endpoint only while it runs. Ended tasks are omitted, because their
+        // addresses may have been reassigned.
         let tasks = assignments.tasks.values();
         for task in tasks.filter(|task| task.observed_state <= TaskState::Running as i32) {
             let container = Container {
@@ -165,11 +166,11 @@ impl<'a> TableBuilder<'a> {
                 .collect();
             // Docker searches a container's networks in this order (moby libnetwork `Endpoint.Less`).
             networks.sort_by_key(|network| (network.internal, &network.name));
-            // This is also true while none of the container's networks is known yet, so that no query can
-            // leak to outside servers.
+            // `internal_only` is also true while none of the container's networks is known yet, so that no
+            // query can leak to outside servers.
             let internal_only = networks.iter().all(|network| network.internal);
-            // The managers resolve the swarm's names for the gateway. If the gateway resolved them through
-            // DNS, any container on its networks could take the name of an external authentication server.
+            // The gateway gets no swarm names from DNS, because the managers resolve those for it. Otherwise
+            // any container on its networks could take the name of an external authentication server.
             let mut gateways = self.assignments.gateways.values();
             if gateways.any(|gateway| gateway.service_id == container.service_id) {
                 networks.clear();

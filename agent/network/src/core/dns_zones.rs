@@ -17,7 +17,7 @@ use skep_model::{
 /// The inputs from which the zones are built.
 pub struct ZoneInputs<'a> {
     pub assignments: &'a Assignments,
-    /// By node index: `false` while the node fails its probes. Nodes without an entry count as alive.
+    /// Whether each node responds to liveness probes, by node index. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
     /// Nodes that fail their probes, but whose kernel still responds. Tasks on these nodes are used only if a
     /// service has no other tasks.
@@ -189,8 +189,9 @@ impl ZoneInputs<'_> {
         nodes.filter(move |node| node.ready && is_alive(node.index))
     }
 
-    /// Returns the addresses at which clients reach a node: the addresses in its label, or else its data path
-    /// address. Nodes do not know each other's IPv6 addresses, so each node adds only its own.
+    /// Returns the addresses at which clients reach a node: those that a node label configures, or else the
+    /// node's data path address. Nodes do not know each other's IPv6 addresses, so each node adds only its
+    /// own.
     fn node_addresses(&self, node: &PeerAssignment, has_v6: bool) -> Vec<IpAddr> {
         let labelled = node.client_addresses.iter().map(|address| address.ip());
         let mut addresses: Vec<IpAddr> = labelled.collect();

@@ -35,8 +35,7 @@ pub struct FirewallInputs<'a> {
     pub gwbridge: Option<&'a GwbridgeEntry>,
     /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
     pub open_bridges: BTreeSet<u32>,
-    /// When this node itself connects to a published port, the connection is redirected to this placeholder
-    /// address.
+    /// The placeholder address to which this node's own connections to published ports are redirected.
     pub mesh_address: Ipv4Addr,
     /// The source address of the node's own connections to published ports.
     pub node_address: Ipv4Addr,
@@ -191,12 +190,13 @@ table inet {TABLE} {{
     )
 }
 
-/// Returns the rule that translates the source of connections from Docker's bridges to `docker run -p` ports.
-/// Engine 28 drops packets for a bridge container's own address that arrive on another interface, even
-/// replies.
+/// Returns the SNAT rule for connections from containers on Docker's bridges to `docker run -p` ports.
+/// Without it, Engine 28 would drop the replies: it drops all packets that are addressed to a bridge
+/// container and arrive on another interface.
 ///
-/// The new source is the network address of `docker_gwbridge`, which no container has. With an address of the
-/// host, replies would arrive on that bridge, and older Engines forward nothing between two bridges.
+/// The new source is the network address of `docker_gwbridge`, which no container has. An address of the host
+/// would not work. Replies would then arrive on `docker_gwbridge`, and older Engines forward nothing between
+/// two bridges.
 fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
     let source = gwbridge.address.network();
     format!(
@@ -238,8 +238,8 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
     )
 }
 
-/// Returns the rules for ports on dedicated floating IPs. No other published port is served on these
-/// addresses, on any node.
+/// Returns the rules for ports on floating IPs that are dedicated to one service. No other published port is
+/// served on these addresses, on any node.
 fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for entry in &inputs.dedicated {
@@ -281,9 +281,9 @@ fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
     rules
 }
 
-/// Returns the chains for traffic between the host and the aliases of its containers. A packet from an alias
-/// is addressed to the host or to the container's gateway, because the data plane translates only those
-/// packets.
+/// Returns the chains for traffic between the host and its containers' alias addresses on `docker_gwbridge`.
+/// A packet from an alias is always addressed to the host or to the container's gateway, because the data
+/// plane translates only those packets.
 fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> String {
     let index = bridge.ifindex;
     let address = bridge.address.addr();
@@ -319,7 +319,7 @@ fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> Strin
     )
 }
 
-/// The endpoint's alias, or its own address if it has none.
+/// The endpoint's alias address on `docker_gwbridge`, or its own address if it has no alias.
 fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4Addr {
     let alias = inputs
         .gwbridge
@@ -328,7 +328,7 @@ fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4Addr 
 }
 
 /// Returns the rules for ports that containers on overlays publish with `docker run -p`. `wildcard` is the
-/// match for 0.0.0.0.
+/// nft expression that matches the destination for ports bound to 0.0.0.0.
 fn port_rules(
     inputs: &FirewallInputs<'_>,
     wildcard: &str,
@@ -425,8 +425,8 @@ const COMMENT: &str = "skep";
 /// The comment that marks [`forwarded_rule`].
 const FORWARDED_COMMENT: &str = "skep-move";
 
-/// The `iptables` arguments of the rule that accepts forwarded connections (`port_forwarding/`). The
-/// forwarding host has already checked them.
+/// The `iptables` arguments of the rule that accepts connections which another host forwards during a
+/// migration (`port_forwarding/`). That host has already checked the client.
 pub fn forwarded_rule() -> Vec<String> {
     let rule = format!(
         "-m connmark --mark {MARK_ACCEPTED:#x}/{MARK_ACCEPTED:#x} -m comment --comment {FORWARDED_COMMENT} -j ACCEPT"
@@ -442,8 +442,8 @@ pub fn is_forwarded_rule_first(listed: &str) -> bool {
     rules.next().is_some_and(|rule| rule.contains(FORWARDED_COMMENT))
 }
 
-/// The `ip6tables` arguments of the rule that accepts bridged frames. It does not match [`is_own_rule`],
-/// because it must stay as long as the DROP policy does.
+/// The `ip6tables` arguments of the rule that accepts bridged frames. [`is_own_rule`] deliberately does not
+/// match this rule, because it must stay as long as the chain's policy is DROP.
 pub fn bridged_rule() -> Vec<String> {
     let rule = "-m physdev --physdev-is-bridged -m comment --comment skep-bridged -j ACCEPT";
     rule.split(' ').map(str::to_string).collect()
@@ -468,8 +468,8 @@ fn resolver_rule() -> Vec<String> {
     args.map(str::to_string).to_vec()
 }
 
-/// The rule that lets the node's processes reach published ports. Oracle's images reject all output to
-/// link-local addresses.
+/// The rule that lets the node's processes reach published ports. It is needed because Oracle's OS images
+/// reject all output to link-local addresses.
 fn mesh_rule() -> Vec<String> {
     let rule = format!("-o {HOST_NAME} -d 169.254.0.0/16 -m comment --comment {COMMENT} -j ACCEPT");
     rule.split(' ').map(str::to_string).collect()

@@ -1,7 +1,8 @@
-//! Chooses the interface for a floating IP. The choices are the interface given with `--interface`, an
-//! interface in the address's subnet, the default route's interface, and the data path's interface. Also
-//! decides whether the swarm is too small for a majority. The nodes of such a swarm must check whether the
-//! router responds.
+//! Chooses the interface for a floating IP. The candidates are the interface given with `--interface`, an
+//! interface in the address's subnet, the default route's interface, and the data path's interface.
+//!
+//! Also decides whether the swarm is too small to keep a majority when a node fails. The nodes of such a
+//! swarm must check whether the router responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -15,7 +16,8 @@ use crate::core::links::{Link, NAME_PREFIX, Snapshot};
 
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
-/// With this many observers or fewer, no majority survives a failure: see `docs/concepts/failover.md`.
+/// The largest number of observers (nodes that grant leases for a floating IP) that cannot keep a majority
+/// when one of them fails. See `docs/concepts/failover.md`.
 const MAX_OBSERVERS_WITHOUT_MAJORITY: usize = 2;
 
 /// Where and how this node would hold one floating IP.
@@ -25,17 +27,18 @@ pub struct Placement {
     pub dedicated: bool,
     /// `None` if this node has no interface for the address.
     pub interface: Option<Interface>,
-    /// Whether the swarm is too small for a majority. If so, a node that loses contact with the other node
-    /// checks its own link.
+    /// Whether the swarm is too small to keep a majority when a node fails. If so, a node that loses contact
+    /// with the other node checks its own link.
     pub is_two_node: bool,
-    /// The candidate nodes that have an ingress hook, and have not yet confirmed that the provider routes the
-    /// address to them.
+    /// The candidate nodes that move this address through a cloud provider (`--ingress-hook`), but have not
+    /// yet confirmed that the provider routes it to them.
     pub unconfirmed: BTreeSet<u32>,
 }
 
 impl Placement {
-    /// Whether the provider may still route the address to the previous active node, which is alive. Clouds
-    /// filter source addresses, so replies must not leave through the new active node yet.
+    /// Whether the cloud provider may still route the address to the previous active node, and that node is
+    /// alive. If so, replies must not leave through the new active node yet, because clouds filter source
+    /// addresses.
     pub fn awaits_provider(&self, status: &LeaseStatus, dead: &BTreeSet<u32>) -> bool {
         let is_unconfirmed = match status.holder {
             Some(active) => self.unconfirmed.contains(&active),
@@ -172,7 +175,8 @@ fn choose_link<'a>(
         .or(data_path)
 }
 
-/// Returns `None` if the link has no Ethernet address, because nothing could be announced on it.
+/// Describes `link` as the interface for a floating IP. Returns `None` if the link has no Ethernet address,
+/// because the floating IP could not be announced on it.
 fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interface> {
     let in_subnet = link.subnets.iter().find_map(|local| match local {
         IpNet::V4(local) if subnet.contains(&IpAddr::V4(local.addr())) => Some(local.addr()),

@@ -9,8 +9,7 @@ use skep_ebpf_loader::FlowReport;
 
 use crate::core::problems::Problem;
 
-/// The warning is raised when the table is `HIGH_WATERMARK_PERCENT` percent full, and cleared below
-/// `LOW_WATERMARK_PERCENT` percent.
+/// The warning is raised when the table is this full. It is cleared below `LOW_WATERMARK_PERCENT`.
 const HIGH_WATERMARK_PERCENT: u64 = 80;
 const LOW_WATERMARK_PERCENT: u64 = 70;
 /// How long the warning stays after connections were evicted from the full table.

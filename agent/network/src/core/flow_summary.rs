@@ -189,8 +189,8 @@ impl<'a> NameIndex<'a> {
             Some((source, destination)) => {
                 let from = self.sender(network, source, sample.entry);
                 let to = self.receiver(network, sample, destination, from.task.is_empty());
-                // A refusal is shown as the connection attempt that was refused, so the refusal's source and
-                // destination are swapped.
+                // A packet that refuses a connection is shown as the connection attempt itself, so swap its
+                // source and destination.
                 if sample.refuses { (to, from) } else { (from, to) }
             }
             // The packet's headers were not read, but its interface shows who sent it.
@@ -225,8 +225,8 @@ impl<'a> NameIndex<'a> {
         from
     }
 
-    /// Names the destination of a packet. `is_client` means that the sender is not a container on the
-    /// network.
+    /// Resolves a packet's destination to a service, task and node. `is_client` means that the sender is not
+    /// a container on the network.
     fn receiver(
         &self,
         network: Option<&NetworkAssignment>,

@@ -52,8 +52,9 @@ impl PortRecord {
     }
 }
 
-/// Returns the candidates for a binding, best first. Each candidate has one record per address family.
-/// `previous` lists the ports that the container had before Docker moved them to another of its networks.
+/// Returns the host ports that a `docker run -p` binding could use, best first. Each candidate has one record
+/// per address family. `previous` lists the container's ports from before Docker moved them to another of its
+/// networks.
 ///
 /// # Errors
 /// When the protocol or the address is not supported.

@@ -1,8 +1,9 @@
 //! Chooses the address at which this node reaches another node: the advertised one, or the local one of a
 //! node behind NAT.
 //!
-//! The choice depends only on the swarm's state, so both ends agree and a restart does not change it. Equal
-//! subnets prove nothing, because unrelated cloud networks have the same default subnets.
+//! The choice depends only on the swarm's state, so both ends agree and a restart does not change it. It does
+//! not depend on whether two nodes have the same subnet, because unrelated cloud networks use the same
+//! default subnets.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -10,7 +11,8 @@ use ipnet::Ipv4Net;
 use skep_ebpf_loader::Tables;
 use skep_model::{Assignments, PeerAssignment, parse_ip};
 
-/// Shared address space (RFC 6598), which Tailscale uses, and the benchmarking range (RFC 2544).
+/// Further IPv4 ranges that do not count as public: the shared address space (RFC 6598), which Tailscale
+/// uses, and the benchmarking range (RFC 2544).
 const NOT_ROUTED: [Ipv4Net; 2] = [
     Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10),
     Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 15),
@@ -67,8 +69,8 @@ pub fn translated_address(assignments: &Assignments, local: IpAddr) -> Option<Ip
     parse_ip(&this_node.underlay).filter(|advertised| *advertised != local)
 }
 
-/// Makes the data plane use `local` as its source address, and recognize the advertised addresses that are
-/// not in `tables.nodes`.
+/// Adapts `tables` to nodes behind NAT. The data plane then sends from this node's `local` address. It also
+/// recognizes advertised addresses that are not in `tables.nodes`.
 pub fn add_nat_addresses(tables: &mut Tables, assignments: &Assignments, self_index: u32, local: IpAddr) {
     if let Some(this_node) = tables.nodes.iter_mut().find(|node| node.index == self_index) {
         this_node.underlay = local;

@@ -1,4 +1,4 @@
-//! The managers send the keys that sign probes. This file reads them from the received state.
+//! Reads the keys that sign liveness probes from the node's assignments.
 //! `control/orchestrator/src/network/probe_key.rs` decides when to replace a key.
 
 use skep_failover::Keys;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 const ESTABLISHED: u8 = 1;
 const SYN_RECV: u8 = 3;
 const FIN_WAIT1: u8 = 4;
-/// A UDP socket that is not connected also has this state.
+/// The state of a closed TCP socket, and also of an unconnected UDP socket.
 const CLOSE: u8 = 7;
 const CLOSE_WAIT: u8 = 8;
 const LAST_ACK: u8 = 9;
@@ -26,7 +26,7 @@ pub struct Sockets {
     pub open_connections: usize,
 }
 
-/// Reads both tables; lines that describe no socket are skipped.
+/// Parses the IPv4 and IPv6 socket tables. Skips lines that describe no socket.
 pub fn parse(tcp: &str, tcp6: &str) -> Sockets {
     let lines: Vec<SocketEntry> = [tcp, tcp6]
         .iter()

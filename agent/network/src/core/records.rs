@@ -55,7 +55,7 @@ pub struct DriverRecords {
     pub external_networks: BTreeMap<String, String>,
     /// The container endpoints, by the Engine's endpoint id.
     pub endpoints: BTreeMap<String, EndpointRecord>,
-    /// The number that was most recently assigned to a container.
+    /// The most recently assigned container number. All endpoints of a container share its number.
     pub last_container: u32,
     pub bridges: Bridges,
 }
@@ -96,7 +96,7 @@ pub struct EndpointRecord {
     pub address_v6: Option<Ipv6Addr>,
     /// Whether the container's default route leads through another driver's network.
     pub routes_via_other_network: bool,
-    /// This is `Some` between Docker's Join and Leave calls for the endpoint.
+    /// The endpoint's connection to its container. Set between Docker's Join and Leave calls.
     pub joined: Option<JoinRecord>,
     /// The ports that the container publishes with `docker run -p`.
     pub ports: Vec<PortRecord>,
@@ -113,7 +113,7 @@ pub struct JoinRecord {
     pub ifindex: Option<u32>,
     /// The prefix length of this endpoint's route to the resolver.
     pub resolver_prefix: Option<u8>,
-    /// Selects the endpoint's alias on `docker_gwbridge`. `None` on an internal network.
+    /// The index of the endpoint's alias address on `docker_gwbridge`. `None` on an internal network.
     pub alias_index: Option<u32>,
 }
 
@@ -136,7 +136,7 @@ pub struct ConnectedEndpoint {
     /// Path of the container's network namespace.
     pub namespace: PathBuf,
     pub internal: bool,
-    /// Selects the endpoint's alias on `docker_gwbridge`. `None` on an internal network.
+    /// The index of the endpoint's alias address on `docker_gwbridge`. `None` on an internal network.
     pub alias_index: Option<u32>,
     pub ports: Vec<PortRecord>,
 }
@@ -459,8 +459,9 @@ impl DriverRecords {
     }
 }
 
-/// The destination of a placeholder route, which `io/default_route.rs` replaces with `::/0`. Engine 28 fails
-/// to start a container whose driver asks for `::/0` itself. The address is in the discard prefix (RFC 6666).
+/// Returns the destination of a placeholder route, which `io/default_route.rs` replaces with `::/0`. The
+/// placeholder is needed because Engine 28 fails to start a container whose driver asks for `::/0` itself.
+/// The address is in the discard prefix (RFC 6666).
 pub fn route_placeholder(endpoint: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::new(0x100, 0, 0, 0, 0x736b, 0x6570, 0, 0) | endpoint.to_ipv6_compatible()
 }
@@ -516,8 +517,8 @@ fn join_response(
             network.gateway.to_string()
         },
         static_routes: routes.chain(default_v6).collect(),
-        // If the container later loses its other network, Docker gives it a default route through
-        // docker_gwbridge.
+        // Disable Docker's fallback gateway only on internal networks. Any other container then gets a
+        // default route through docker_gwbridge if it loses its other network.
         disable_gateway_service: network.internal,
     }
 }

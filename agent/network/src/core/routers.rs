@@ -1,6 +1,8 @@
-//! Lists the endpoints that route for other networks (`skep.network.sources`). The managers check the label
-//! when it is set, but a subnet or a node may be added inside such a network later. That network is then left
-//! out, so that the router cannot spoof the swarm's addresses.
+//! Lists the containers that act as routers for outside networks (label `skep.network.sources`).
+//!
+//! Such a network must not overlap the swarm's addresses, or the router could spoof them. The managers check
+//! this when the label is set, but a subnet or a node that is added later may cause an overlap. This module
+//! then leaves the network out.
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{MAX_ROUTED_NETWORKS, RouterEntry};

@@ -19,8 +19,8 @@ const HEADER_LEN: usize = 16;
 /// The offset of the table's name in a message. The name follows the header, `nfgenmsg` and the first
 /// attribute's header.
 const NAME_OFFSET: usize = HEADER_LEN + 4 + 4;
-/// The name of firewalld's table. If this table is created, firewalld has just started and does not know
-/// Skep's interfaces.
+/// The name of firewalld's table. Its creation shows that firewalld has just started, and does not know
+/// Skep's interfaces yet.
 const FIREWALLD_TABLE: &str = "firewalld";
 
 /// Records whether the current nftables transaction has removed Skep's table or rules.
@@ -72,8 +72,8 @@ fn is_for_table(message: &[u8], table: &str) -> bool {
     rest.is_some_and(|rest| rest.first() == Some(&0))
 }
 
-/// Whether the message is about a rule for Skep's interfaces. The rule must be in another program's table.
-/// Skep's own tables are ignored, because Skep replaces all their rules at each change.
+/// Whether the message is about a rule for Skep's interfaces in another program's table. Skep's own tables
+/// are ignored, because Skep replaces all their rules at each change.
 fn mentions_skep_interface(message: &[u8]) -> bool {
     let ours = NAME_PREFIX.as_bytes();
     !table_name(message).starts_with(ours)

@@ -54,8 +54,8 @@ fn port_forwarding_script() -> String {
     rules::script(&host, &forwards, &interfaces) + &rules::script(&host, &forwards, &[])
 }
 
-/// Returns the table of a host that forwards two ports to two other hosts: a TCP port with an allow list, and
-/// a UDP port that needs client addresses.
+/// Returns a sample port forwarding table with two ports, which are forwarded to two other hosts. The TCP
+/// port has an allow list. The UDP port must preserve the client's address.
 pub fn forwarding_table() -> HostTable {
     let others = BTreeSet::from([2, 3].map(|last| Ipv4Addr::new(192, 0, 2, last)));
     let limited = ForwardedPort {

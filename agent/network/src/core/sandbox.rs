@@ -8,14 +8,14 @@ use skep_dns::CONTAINER_QUERY_MARK;
 
 use crate::core::dns_records::DOCKER_RESOLVER;
 
-/// Where the node's DNS listens inside each container. Port 53 stays free for a container's own DNS server.
-/// The port is above `net.ipv4.ip_local_port_range`, and it is fixed so that tracked flows stay valid when
-/// the agent restarts.
+/// The address on which Skep's DNS server listens inside each container. It avoids port 53, so that the
+/// container can run a DNS server itself. The port is above `net.ipv4.ip_local_port_range`. It is fixed, so
+/// that tracked flows stay valid when the agent restarts.
 pub const LISTEN_ADDRESS: SocketAddrV4 = SocketAddrV4::new(DOCKER_RESOLVER, 61053);
 
-/// Returns the script that redirects a container's DNS queries to [`LISTEN_ADDRESS`]. Docker's resolver does
-/// not know the swarm's names. The node's DNS can still query Docker's resolver, because the rules skip its
-/// marked packets.
+/// Returns the script that redirects a container's DNS queries to [`LISTEN_ADDRESS`], because Docker's
+/// resolver does not know the swarm's names. Skep's DNS server can still query Docker's resolver: it marks
+/// its packets, and the rules skip marked packets.
 pub fn dns_redirect_script() -> String {
     let redirect = |protocol: &str| {
         format!(

@@ -2,8 +2,8 @@
 //! uplinks' eBPF program cannot query the kernel's connection tracking, so it would deliver the replies to
 //! the service that publishes the port.
 //!
-//! The kernel's masquerading keeps a container's source port if it can, even if the agent has a socket on
-//! that port (`io/port_guard.rs`). So these rules run before Docker's rules and give such a connection
+//! Reserving the port with a socket (`io/port_guard.rs`) is not enough, because masquerading keeps a
+//! container's source port even then. So these rules run before Docker's rules, and give such a connection
 //! another port.
 
 use std::collections::BTreeSet;
@@ -75,8 +75,8 @@ pub fn chains(tables: &Tables) -> String {
     )
 }
 
-/// Returns the chain that replaces a published source port. Even the node's own sockets can get such a port
-/// while the agent is down.
+/// Returns the chain that gives a connection a free source port in place of a published one. The chain also
+/// covers the node's own sockets, which can get a published port while the agent is down.
 fn remap_chain(name: &str, first: u16, last: u16) -> String {
     let masquerade = format!("meta l4proto {name} masquerade to :{first}-{last}");
     format!(

@@ -3,9 +3,9 @@
 //! serve, with texts such as "has no subnet".
 //!
 //! A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A
-//! backend is a task that runs, is not draining, and is on a live node. If a service has no backend of this
-//! kind, it uses its tasks on silent nodes. A node is silent if its agent is down but its kernel still
-//! responds. A backend on this node always has a connected endpoint.
+//! backend is a task that runs, is not draining, and is on a live node. A task on this node must also be
+//! connected to its network. A service without backends falls back on its tasks on *silent* nodes: nodes
+//! whose agent is down but whose kernel still responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -153,7 +153,8 @@ pub fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
     let mut assignments = inputs.assignments.clone();
     let is_chosen = inputs.backend_filter();
     for endpoint in assignments.endpoints.values_mut() {
-        // This node knows before the managers whether its own standalone containers run.
+        // For standalone containers on this node, local state overrides the managers' state, which lags
+        // behind.
         if inputs.assignments.attachments.contains_key(&endpoint.id) {
             endpoint.draining = false;
         }
@@ -207,8 +208,8 @@ fn network_entries(network: &NetworkAssignment, mtu: u32) -> Result<Vec<NetworkE
         .collect()
 }
 
-/// Returns the IPv6 entry for an ingress network without an IPv6 subnet, if a local container has a derived
-/// address there.
+/// Returns an IPv6 entry for an ingress network that has no IPv6 subnet of its own. The entry is needed only
+/// if a local container on that network has an IPv6 address derived from its IPv4 address.
 fn derived_ingress_entry(inputs: &Inputs<'_>, entries: &[NetworkEntry]) -> Option<NetworkEntry> {
     let mut locals = inputs.locals.values();
     let local = locals.find(|local| local.address_v6 == Some(ingress_ipv6::derive(local.address)))?;
@@ -365,8 +366,8 @@ fn add_published_ports(inputs: &Inputs<'_>, published: &PublishedServiceAssignme
         return;
     };
     let tasks_v4 = published_tasks(inputs, published, |addresses| v4(addresses).map(Into::into));
-    // A port that is tied to an IPv6 address needs its IPv4 entry too, because the node's own processes
-    // connect by IPv4.
+    // The IPv4 entry is needed even if the port is published on an IPv6 address, because the node's own
+    // processes connect over IPv4.
     let tasks_v6 = published
         .has_ipv6
         .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));
@@ -452,8 +453,8 @@ fn flags(service: &PublishedServiceAssignment) -> u32 {
         }
 }
 
-/// The metrics port that containers reach on the resolver's address. `None` if metrics are off or use another
-/// address.
+/// Returns the port on which containers can fetch this node's metrics from the link-local address `RESOLVER`.
+/// Returns `None` if metrics are off or are served on another address.
 fn metrics_port(assignments: &Assignments) -> Option<u16> {
     let listen: SocketAddr = assignments
         .swarm

@@ -190,8 +190,8 @@ impl Keys {
         true
     }
 
-    /// Takes the next step of a key rotation if it is due, and returns whether anything changed. `reached`
-    /// means that all other nodes have a session with the newest key.
+    /// Takes the next step of a key rotation if it is due, and returns whether anything changed. `reached` is
+    /// true if all other nodes have a WireGuard session with this node's newest key.
     pub fn advance(&mut self, reached: bool, now_s: u64) -> bool {
         let [_, new] = self.pairs.as_slice() else {
             return false;

@@ -1,5 +1,5 @@
-//! Finds the uplinks, through which clients reach published ports, and the addresses on which these ports are
-//! served.
+//! Finds the *uplinks*: the host interfaces through which clients reach published ports. Also finds the
+//! addresses on which these ports are served.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,20 +11,20 @@ use crate::core::links::{Link, LinkLayer, NAME_PREFIX, Snapshot};
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
 
-/// Returns every interface with an address of the node or a floating IP, except Docker's bridges. Uplinks
-/// with the data path address or a default route are *primary*, and come first. The first one also gets the
-/// addresses on the loopback, which may be announced to a router.
+/// Returns every interface that has an address of the node or a floating IP, except Docker's bridges. An
+/// uplink is *primary* if it has the data path address or a default route. Primary uplinks come first. The
+/// loopback's addresses are added to the first uplink, because they may be announced to a router.
 ///
-/// `ingress` has the interfaces of floating IPs. `foreign_bridges` has the bridges that the Engine does not
-/// know.
+/// `ingress` lists the interfaces of floating IPs. `foreign_bridges` lists the bridges that the Docker Engine
+/// does not know.
 pub fn uplinks(
     snapshot: &Snapshot,
     data_path_address: IpAddr,
     ingress: &BTreeSet<u32>,
     foreign_bridges: &BTreeSet<String>,
 ) -> Vec<UplinkEntry> {
-    // IPv6 routes count only on hosts without an IPv4 default route, because a VPN often has only the IPv6
-    // one.
+    // IPv6 default routes count only on hosts without an IPv4 default route, because a VPN interface often
+    // has only an IPv6 default route.
     let default_routes = match snapshot.default_routes.is_empty() {
         true => &snapshot.default_routes_v6,
         false => &snapshot.default_routes,
@@ -42,7 +42,8 @@ pub fn uplinks(
         } else if !addresses.is_empty() {
             kind(snapshot, link)
         } else if is_bridge {
-            // The firewall must know this bridge, because allow lists admit all bridges that are not uplinks.
+            // List this bridge although it has no address. Allow lists let in traffic from every bridge that
+            // is not listed as an uplink.
             UplinkKind::Unattached
         } else {
             return None;
@@ -65,8 +66,9 @@ pub fn uplinks(
     uplinks
 }
 
-/// Returns the addresses of primary uplinks. Only these conflict with other programs' sockets: libvirt's DNS
-/// server on its own bridge must not keep a service from publishing port 53.
+/// Returns the addresses of primary uplinks. Another program's socket conflicts with a published port only on
+/// these addresses. For example, libvirt's DNS server on its own bridge must not keep a service from
+/// publishing port 53.
 pub fn primary_addresses(uplinks: &[UplinkEntry]) -> Vec<IpAddr> {
     let primary = uplinks.iter().filter(|uplink| !uplink.is_secondary);
     primary
@@ -83,9 +85,9 @@ pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAd
         .collect()
 }
 
-/// Returns the source address of the node's own connections to published ports. Tasks cannot reply to a
-/// loopback address, so another address of the node replaces a data path address that is 127.0.0.1, IPv6 or
-/// missing.
+/// Returns the source address for the node's own connections to published ports. This is normally the data
+/// path address. Another address of the node is used if the data path address is missing, is IPv6, or is
+/// 127.0.0.1, to which tasks cannot reply.
 pub fn source_address(snapshot: &Snapshot, data_path_address: IpAddr) -> Option<Ipv4Addr> {
     let all =
         host_links(snapshot).flat_map(|link| link.addresses.iter().map(move |address| (link, *address)));

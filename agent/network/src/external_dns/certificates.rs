@@ -48,7 +48,7 @@ impl Certificates {
             cache.assignments = assignments.certificates.values().cloned().collect();
             let read = cache.assignments.iter().filter_map(|assignment| {
                 let names = certificate::read(&assignment.pem).ok()?.names;
-                // Invalid certificates are skipped here, and the gateway reports them.
+                // Invalid certificates are skipped silently, because the gateway reports them.
                 Some((names, certified_key(&assignment.pem, &assignment.pem).ok()?))
             });
             cache.gateway = read.collect();

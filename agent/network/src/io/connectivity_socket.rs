@@ -15,7 +15,8 @@ use crate::core::connectivity::frame::PathKind;
 use crate::io::async_fd::register_readable;
 use crate::io::namespace::Namespace;
 
-/// The buffer is large, because a manager of a large swarm gets many responses at once.
+/// The size of the receive buffer in bytes. It is large, because a manager of a large swarm gets many
+/// responses at once.
 const RECV_BUFFER_SIZE: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +78,8 @@ impl TestSocket {
     }
 }
 
-/// A packet socket that receives only the tests' EtherType, so it does not slow down other packets.
+/// Opens a packet socket for test packets. It receives only their EtherType, so it does not slow down other
+/// traffic.
 fn open_packet_socket() -> io::Result<AsyncFd<Socket>> {
     let protocol = Protocol::from(i32::from(ETHERTYPE_TEST.to_be()));
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;

@@ -1,8 +1,8 @@
 //! Gives a task an IPv6 default route through each of its networks that has IPv6 and is not internal.
 //!
-//! Docker adds a placeholder route when the task's interface is ready. The placeholder is replaced once, so a
-//! default route that the task has deleted (the kill switch of a VPN) does not come back when the agent
-//! restarts.
+//! Docker adds a placeholder route when the task's interface is ready, and Skep replaces it with the default
+//! route. This happens only once. So if the task deletes its default route, as a VPN's kill switch does, the
+//! route does not come back when the agent restarts.
 
 use std::net::Ipv6Addr;
 
@@ -15,8 +15,8 @@ use crate::core::records::{ConnectedEndpoint, route_placeholder};
 use crate::io::links::{LinkError, netlink_error};
 use crate::io::{namespace, sandbox};
 
-/// The base metric, to which each endpoint adds its interface index. It is above the kernel's default of
-/// 1024, so that the task's own default route wins.
+/// The base metric of the default routes. Each endpoint adds its interface index to it. It is above the
+/// kernel's default of 1024, so that a default route that the task adds itself wins.
 const BASE_METRIC: u32 = 1 << 20;
 
 /// Replaces the placeholder with a default route. Returns `false` if the namespace or the placeholder does

@@ -15,9 +15,10 @@ use tokio::time::timeout;
 use crate::core::links::NAME_PREFIX;
 use crate::io::tool_error::ToolError;
 
-/// The timeout is long because firewalld does not respond while it reloads its rules.
+/// The timeout for a call to firewalld. It is long because firewalld does not respond while it reloads its
+/// rules.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Both paths exist on every host where firewalld runs.
+/// Paths that exist on every host where firewalld runs.
 const REQUIRED_PATHS: [&str; 2] = ["/etc/firewalld", "/run/dbus/system_bus_socket"];
 const SERVICE: &str = "org.fedoraproject.FirewallD1";
 /// The firewalld zone that accepts and forwards all packets. This zone always exists.

@@ -22,11 +22,11 @@ use crate::io::port_owner;
 use crate::io::port_proxy::Proxy;
 
 const DNS_PORT: u16 = 53;
-/// The address of systemd-resolved, which no interface lists.
+/// The address of systemd-resolved's stub resolver. It appears in no interface's address list.
 const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const BACKLOG: i32 = 1024;
-/// How often a bind is retried while the port is being released. A released port stays bound until its proxy
-/// has stopped, and until child processes that are starting have called `exec`.
+/// The interval between attempts to bind a port that was just released. Such a port stays bound until its
+/// proxy has stopped, and until newly forked child processes have called `exec`.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RELEASE_ATTEMPTS: u32 = 40;
 
@@ -37,7 +37,7 @@ pub struct PortError {
     reason: String,
 }
 
-/// Dropping a reservation releases its port.
+/// The sockets and the proxy that hold one host port. Dropping the reservation releases the port.
 #[derive(Debug)]
 struct Reservation {
     _sockets: Vec<Socket>,
@@ -225,14 +225,15 @@ fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
     if is_tcp && address.is_ipv6() {
         socket.listen(BACKLOG)?;
     } else {
-        // With SO_REUSEADDR, a socket that does not listen would let another process listen on the port.
+        // Clear SO_REUSEADDR. This socket does not listen, so the option would let another process listen on
+        // the port.
         socket.set_reuse_address(false)?;
     }
     Ok(socket)
 }
 
-/// Formats a bind error in Docker's wording. It must be lower case: the task reconciler treats the
-/// capitalized form as an IP address conflict, and would retry silently.
+/// Formats a bind error in Docker's wording. "address already in use" must be lower case. The task reconciler
+/// treats "Address already in use" as an IP address conflict, and would retry silently.
 fn describe_bind_error(record: &PortRecord, error: &io::Error) -> String {
     let address = SocketAddr::new(record.host_ip, record.host_port);
     let protocol = protocol_name(record.port().protocol);

@@ -56,8 +56,8 @@ pub async fn ensure() -> Result<bool, ToolError> {
 /// When ip6tables is missing or refuses.
 pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
     let forward = list(IPV6, Chain::Forward).await?.unwrap_or_default();
-    // The rule is added only if br_netfilter is loaded. Otherwise it would load the module, which also starts
-    // filtering bridged IPv4.
+    // Add the rule for bridged frames only if br_netfilter is already loaded. Adding the rule would load that
+    // module, which also starts filtering bridged IPv4.
     if forward.contains("-P FORWARD ACCEPT") && sysctl::has_bridge_netfilter() {
         let rule = bridged_rule();
         if !has_rule(IPV6, Chain::Forward, &rule).await? {

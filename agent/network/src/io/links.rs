@@ -227,7 +227,7 @@ impl Links {
     }
 
     /// Creates the node's own interfaces if they are missing: the VXLAN devices and one veth pair. The veth
-    /// pair also gets the resolver's address.
+    /// pair also gets the link-local address `RESOLVER`.
     ///
     /// # Errors
     /// When another VXLAN device has the port, or the kernel refuses a change. Earlier changes are not
@@ -283,9 +283,10 @@ impl Links {
         })
     }
 
-    /// Routes the aliases of containers to the data plane behind the interface `host_ifindex`. The kernel
-    /// removes these routes together with the address of the bridge, because that is their preferred source.
-    /// Replacing a route with an equal one causes no event.
+    /// Routes the containers' addresses on `docker_gwbridge` (their *aliases*) to the data plane, through the
+    /// interface `host_ifindex`. The routes use the bridge's address as their preferred source, so the kernel
+    /// removes them when that address is removed. Repeating the call causes no netlink event if the routes
+    /// are unchanged.
     ///
     /// # Errors
     /// When the kernel refuses a route.

@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 pub struct Namespace {
     path: PathBuf,
     file: File,
-    /// Whether the namespace was just created, and so is still empty.
+    /// Whether the namespace was just created, and is therefore still empty.
     pub is_new: bool,
 }
 

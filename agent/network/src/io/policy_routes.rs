@@ -6,9 +6,9 @@ use tokio::process::Command;
 use crate::io::nft::run_with_input;
 use crate::io::tool_error::ToolError;
 
-/// Runs all `commands`, even if the kernel refuses some. That is normal: a rule may already exist, or a host
-/// may be outside this host's network. Other hosts test the result, and do not forward client addresses to a
-/// host that cannot route the replies.
+/// Runs all `commands` with `ip`, even if the kernel refuses some. Refusals are normal: a rule may already
+/// exist, or another host may be outside this host's network. The other hosts test whether this host can
+/// route replies. If it cannot, they do not send it connections with the client's original address.
 ///
 /// # Errors
 /// When `ip` cannot be run.

@@ -21,7 +21,8 @@ impl PortForwardingFile {
         self.0.exists()
     }
 
-    /// Returns `None` if this host takes part in no migration.
+    /// Reads the table of forwarded ports. Returns `None` if this host takes part in no migration from Docker
+    /// Swarm.
     ///
     /// # Errors
     /// When the file is damaged.
@@ -34,7 +35,7 @@ impl PortForwardingFile {
         }
     }
 
-    /// The table is on the disk when this returns.
+    /// Writes the table, and syncs it to disk.
     ///
     /// # Errors
     /// When the file cannot be written. The old table then stays.
@@ -46,7 +47,7 @@ impl PortForwardingFile {
         written.on_file(operation, &self.0)
     }
 
-    /// The file is gone from the disk when this returns.
+    /// Removes the file, and syncs the removal to disk.
     ///
     /// # Errors
     /// When the file exists and cannot be removed.

@@ -84,9 +84,9 @@ impl PortGuards {
     }
 }
 
-/// Binds the port on all addresses with one socket. Port 53 is instead bound on each of `local_addresses`,
-/// because a wildcard address would clash with the node's DNS on the resolver's address, and often with a
-/// stub resolver on the loopback.
+/// Binds the port on the wildcard address. Port 53 is instead bound on each of `local_addresses`. The
+/// wildcard address would clash with Skep's DNS server on its link-local address, and often with a stub
+/// resolver on the loopback.
 fn bind_all(port: Port, local_addresses: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);

@@ -18,8 +18,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The limits apply to all ports together. UDP has separate limits, because spoofed datagrams must not evict
-/// TCP connections.
+/// The limits on proxied TCP connections, for all ports together. UDP has separate limits, because spoofed
+/// datagrams must not evict TCP connections.
 const TCP_CONNECTION_LIMITS: Limits = Limits {
     max_total: 16_384,
     max_per_client: 4096,
@@ -35,7 +35,8 @@ const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 const UDP_QUEUE_SIZE: usize = 64;
 const MAX_DATAGRAM_SIZE: usize = 65_535;
 
-/// Maps the address of each local endpoint to its alias, at which the host reaches it (`core/bridges.rs`).
+/// Maps each local endpoint's overlay address to its *alias*: the address on `docker_gwbridge` at which the
+/// host reaches it (`core/bridges.rs`).
 pub type Aliases = BTreeMap<Ipv4Addr, Ipv4Addr>;
 
 #[derive(Debug)]

@@ -2,10 +2,10 @@
 //! containers after a restart. There are two copies of `driver.json`, one on disk and one in memory. This
 //! module handles a full disk and damaged files.
 //!
-//! The file in memory can be written even when the disk is full or broken. So containers can still join and
-//! leave networks, and a restarted agent knows them. A reboot removes both that file and the containers. So
-//! the file on disk has only the networks. They seldom change, and each write of that file is synced, so that
-//! a power cut cannot damage it.
+//! The copy in memory can be written even when the disk is full or broken. Containers can then still join and
+//! leave networks, and a restarted agent knows them. The copy on disk has only the networks, because
+//! containers do not survive a reboot. Networks seldom change, so each write to disk is synced, and a power
+//! cut cannot damage the file.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -22,8 +22,8 @@ use crate::core::records::DriverRecords;
 pub struct RecordsFile {
     memory: PathBuf,
     disk: PathBuf,
-    /// The content of the file on disk. `None` if the file is missing or damaged, or if its last write
-    /// failed.
+    /// The records that `driver.json` on disk currently holds. `None` if that file is missing or damaged, or
+    /// if its last write failed.
     on_disk: Option<DriverRecords>,
     /// Whether the last write reached the file in memory, but not the disk.
     is_behind: bool,

@@ -71,8 +71,8 @@ pub fn has_strict_rp_filter(interface: &str) -> Result<bool, FileError> {
     Ok(read("all")?.max(read(interface)?) == "1")
 }
 
-/// Makes a strict reverse-path filter loose, for an interface whose senders are routed through another
-/// interface.
+/// Changes the interface's reverse-path filter from strict to loose. This is needed if replies to its packets
+/// leave through another interface.
 ///
 /// # Errors
 /// When the setting cannot be read or written.

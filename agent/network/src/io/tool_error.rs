@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-/// The first field of each variant is the name of the program or service. The second field is usually the
-/// operation.
+/// An error of a firewall tool. The first field of each variant is the name of the program or service. The
+/// second field is usually the operation.
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
     #[error("run {0} to {1}: {2}")]

@@ -196,8 +196,8 @@ impl Devices {
     }
 }
 
-/// Waits briefly if `error` says that the old device's name is still taken. Returns `error` otherwise, or
-/// after the deadline.
+/// Sleeps briefly before a retry if `error` says that the old device still has the name. Returns `error` if
+/// it has another cause, or if the deadline has passed.
 async fn wait_for_name<E>(error: E, is_taken: impl Fn(&E) -> bool, deadline: Instant) -> Result<(), E> {
     if !is_taken(&error) || Instant::now() > deadline {
         return Err(error);

@@ -69,18 +69,19 @@ impl Component {
 /// included.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Condition {
-    /// Invariant: contains no empty lists and no empty texts.
+    /// The problem texts of each component. No list and no text is empty.
     problems: BTreeMap<Component, Vec<String>>,
     /// Networks that this node has besides the swarm's, as CIDR texts.
     pub local_networks: Vec<String>,
     /// See [`NodeDescription::local_address`].
     pub local_address: String,
-    /// Whether packets with another node's source address arrive here, as a [`skep_model::Dsr`] and as text.
+    /// The result of the direct server return (DSR) test, as a [`skep_model::Dsr`] and as text. The test
+    /// checks whether packets with another node's source address arrive here.
     pub dsr: (i32, String),
     /// Largest IP packet, in bytes, that containers of other nodes can send here; 0 until the network is up.
     pub mtu: u32,
     pub tunnel_keys: Vec<TunnelKey>,
-    /// `None` without an ingress hook.
+    /// The cloud provider's status of this node's floating IPs. `None` without an `--ingress-hook`.
     pub provider: Option<ProviderReport>,
     /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
     pub unreachable_nodes: Option<BTreeSet<u32>>,
@@ -104,7 +105,7 @@ impl Condition {
         components.flat_map(|(component, texts)| texts.iter().map(|text| (*component, text.as_str())))
     }
 
-    /// The problems that have a fixed name and remedy.
+    /// Returns the problems whose check name and remedy follow from their component alone.
     pub fn findings(&self) -> impl Iterator<Item = Finding> {
         let finding = |(component, text): (Component, &str)| {
             component
@@ -114,8 +115,9 @@ impl Condition {
         self.problems().filter_map(finding)
     }
 
-    /// Builds the node status. `fixed` holds the fields that never change in a membership. Without `engine`,
-    /// the status has no description at all, and the managers keep the one they have.
+    /// Builds the node status. `fixed` holds the fields that never change while the node is in its swarm.
+    /// `engine` is the Docker Engine's description of the node. Without it, the status has no description,
+    /// and the managers keep their previous one.
     pub fn node_status(&self, fixed: &NodeStatus, engine: Option<NodeDescription>) -> NodeStatus {
         let mut seen = BTreeSet::new();
         let texts = self.problems().map(|(_, text)| text);

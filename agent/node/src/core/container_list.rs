@@ -11,7 +11,7 @@ use skep_docker::core::container::{Container, Phase};
 pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
     match (cached.map(|cached| (&cached.phase, cached.health)), &row.phase) {
         (Some((Phase::Created, _)), Phase::Created) => false,
-        // The row of an exited container has no health.
+        // Health is not compared, because the list shows none for an exited container.
         (Some((Phase::Exited { .. }, _)), Phase::Exited { .. }) => false,
         // A process id of 0 means that the cached state came from the list, not from an inspection.
         (Some((Phase::Running { pid }, health)), Phase::Running { .. }) => *pid == 0 || health != row.health,
@@ -23,7 +23,7 @@ pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
 pub fn without_inspection(cached: Option<&Container>, row: Container) -> Container {
     let Some(cached) = cached else { return row };
     match (&cached.phase, &row.phase) {
-        // A container's exit event arrives before the list shows the exit.
+        // Keep a cached exit, because the exit event arrives before the list shows the exit.
         (Phase::Exited { .. }, _) => cached.clone(),
         (Phase::Running { .. }, Phase::Running { .. }) => Container {
             phase: cached.phase.clone(),

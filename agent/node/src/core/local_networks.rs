@@ -6,7 +6,8 @@ use skep_model::Assignments;
 use skep_model::api::finding::Finding;
 use skep_orchestrator::ipam::{is_narrow_route, overlap, overlap_warning};
 
-/// A router may have a million routes, so only the largest networks are reported to the managers.
+/// Max number of networks that are reported to the managers. A router may have a million routes, so only the
+/// largest networks are reported.
 const MAX_NETWORKS: usize = 200;
 
 /// The networks that the routes lead to, as they are reported to the managers: limited in number, and sorted.

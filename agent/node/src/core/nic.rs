@@ -8,13 +8,13 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use skep_network::core::links::{Link, Snapshot};
 
-/// A NIC as it was when it had one of this node's addresses.
+/// A network interface (NIC), as recorded while it had one of this node's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nic {
     pub name: String,
-    /// Empty if the NIC has no hardware address, as with a VPN.
+    /// The hardware address. Empty if the NIC has none, as with a VPN.
     pub mac: Vec<u8>,
-    /// The NIC's other addresses. They do not count as a replacement.
+    /// The NIC's other addresses at that time. None of them counts as a replacement for a lost address.
     pub other_addresses: Vec<IpAddr>,
 }
 
@@ -41,8 +41,8 @@ impl Nic {
         }
     }
 
-    /// Neither the name nor the hardware address alone identifies a NIC: NICs get renamed, and a VLAN has its
-    /// parent's hardware address.
+    /// Whether both records describe the same NIC. The name and the hardware address must both match, because
+    /// NICs get renamed, and a VLAN has its parent's hardware address.
     pub fn is_same(&self, other: &Nic) -> bool {
         (&self.name, &self.mac) == (&other.name, &other.mac)
     }
@@ -73,9 +73,11 @@ pub fn detect_change(address: IpAddr, recorded: &NicsByAddress, snapshot: &Snaps
     }
 }
 
-/// Returns the NICs to record for this node's addresses, and whether any address has been replaced. For
-/// `settled` addresses, the NIC's list of other addresses is not updated. An address that was added later may
-/// be the replacement, because some hosts have both the old and the new address for a while.
+/// Returns the NICs to record for this node's addresses, and whether any address has been replaced.
+///
+/// For the addresses in `settled`, the recorded [`Nic::other_addresses`] are kept as they are. An address
+/// that was added later can then still count as the replacement. This matters because some hosts have both
+/// the old and the new address for a while.
 pub fn update_nics(
     addresses: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,

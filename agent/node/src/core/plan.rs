@@ -27,16 +27,16 @@ pub const LISTEN_DEADLINE_MS: Millis = 5000;
 /// The containers that exist, and what this node remembers about its own actions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
-    /// By container id. The list is complete: it comes from a successful Engine response.
+    /// The containers, by id. The map is complete, because it comes from a successful Engine response.
     pub containers: BTreeMap<String, Container>,
     /// The last status that this node reported for each task.
     pub statuses: BTreeMap<String, TaskStatus>,
-    /// When each task was first withdrawn: its desired state rose above RUNNING, or its assignment
-    /// disappeared.
+    /// When each task was first told to stop (*withdrawn*): its desired state rose above RUNNING, or its
+    /// assignment disappeared.
     pub withdrawn: BTreeMap<String, Millis>,
-    /// Withdrawn tasks that have no connection left, or whose drain time is over.
+    /// Stopping tasks that have no connections left, or whose drain time is over.
     pub drained: BTreeSet<String>,
-    /// Tasks that listen, or that have passed [`LISTEN_DEADLINE_MS`].
+    /// Tasks that have opened their port, or that have not done so within [`LISTEN_DEADLINE_MS`].
     pub listening: BTreeSet<String>,
     /// Ids of the networks that each gateway container was last connected to.
     pub connected: BTreeMap<String, BTreeSet<String>>,
@@ -50,7 +50,7 @@ pub struct Observed {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// The task's status moved forward.
+    /// Report a new status of the task.
     Report {
         task_id: String,
         status: TaskStatus,
@@ -138,9 +138,9 @@ impl Observed {
         self.retry_at.retain(|id, _| exists(id));
     }
 
-    /// Records that a container ended. Returns false if the container must be inspected instead. That applies
-    /// to a task with a host port: it holds the port until the Engine has taken the container's network down,
-    /// and its replacement may need the port.
+    /// Records that a container has exited. Returns `false` if the container must be inspected instead, for
+    /// example if its task has a host port. The container holds that port until the Engine has torn down its
+    /// network, and the replacement task may need the port.
     pub fn record_exit(&mut self, container_id: &str, code: i64, desired: &DesiredState) -> bool {
         let Some(container) = self.containers.get_mut(container_id) else {
             return false;
@@ -159,14 +159,15 @@ impl Observed {
         self.busy.contains(task_id) || self.inspecting.contains(task_id)
     }
 
-    /// The later of the state that this node reported and the state that the managers have.
+    /// Returns the task's state: the one that this node reported or the one that the managers have, whichever
+    /// is further along.
     pub fn state_of(&self, task: &TaskAssignment) -> i32 {
         let reported = self.statuses.get(&task.id).map_or(0, |s| s.state);
         reported.max(task.observed_state)
     }
 }
 
-/// Plans the next action for each task. `wall` is the time that reports carry.
+/// Plans the next action for each task. `wall` is the wall-clock time for status reports.
 pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let tasks = &desired.assignments.tasks;
@@ -290,7 +291,8 @@ impl StatusReporter<'_> {
         self.state = state as i32;
         let mut status = status(state, message, err, container, self.wall);
         let dynamic = container.map_or(&[][..], |container| &container.dynamic_ports);
-        // Dynamic ports are reported before the start, so that their allow list is in force by then.
+        // Dynamically chosen host ports are reported before the container starts, so that their allow list is
+        // in force by then.
         if state == TaskState::Running || (state < TaskState::Running && !dynamic.is_empty()) {
             let host = self
                 .task
@@ -405,9 +407,9 @@ fn plan_start(reporter: &mut StatusReporter, container: Option<&Container>, obse
     }
 }
 
-/// A task with a running container becomes RUNNING when its health check succeeds. Without a check, it
-/// becomes RUNNING when it listens, if that is required, or else at once. An unhealthy task is taken out of
-/// the tables and stopped.
+/// Plans the next step for a task whose container is running. The task becomes RUNNING when its health check
+/// succeeds. Without a health check, it becomes RUNNING once it opens its port, or at once if no open port is
+/// required. An unhealthy task is taken out of load balancing and stopped.
 fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, observed: &Observed) {
     let task_id = reporter.task.id.clone();
     let running = reporter.reached(TaskState::Running);
@@ -478,7 +480,8 @@ fn plan_shutdown(
             let deadline = since + WITHDRAW_DEADLINE_MS;
             let drain_timeout = u64::try_from(reporter.task.drain).unwrap_or(0) / 1_000_000;
             let left = (since + drain_timeout).saturating_sub(now);
-            // A task without networks and ports is in no table, so no other node sends it traffic.
+            // A task without networks and ports is in no load-balancing table, so no other node sends it
+            // traffic.
             let is_in_tables = !reporter.task.networks.is_empty() || !reporter.task.ports.is_empty();
             if is_in_tables && !reporter.task.released && now < deadline {
                 reporter.plan.schedule_wakeup(deadline);

@@ -9,8 +9,9 @@ use skep_model::desired::DesiredState;
 
 use super::plan::Observed;
 
-/// Returns the tasks in `with_files` whose container has ended or will never start. Until the managers have
-/// sent a complete set, an unknown task may belong to an earlier session, and is not returned.
+/// Returns the tasks in `with_files` whose container has ended or will never start. Unknown tasks are
+/// returned only after the managers have sent the complete assignments. Until then, they may belong to an
+/// earlier session.
 pub fn stale_tasks(
     with_files: &BTreeSet<String>,
     desired: &DesiredState,

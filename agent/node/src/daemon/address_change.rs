@@ -49,8 +49,8 @@ pub async fn watch(daemon: Arc<Daemon>) {
 }
 
 impl Daemon {
-    /// Returns `true` if an address is gone and its interface has another. `seen` holds the addresses whose
-    /// interfaces were already checked in this run.
+    /// Returns `true` if an address of this node is gone and its interface has a replacement. `seen` holds
+    /// the addresses whose interfaces were already checked since the agent started.
     async fn check_interfaces(&self, seen: &mut BTreeSet<IpAddr>) -> bool {
         let channels = match &*self.state.borrow() {
             State::Member(channels) => channels.clone(),

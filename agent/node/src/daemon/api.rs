@@ -81,7 +81,8 @@ impl NodeDaemon for Daemon {
                 candidate.ok().map(|candidate| candidate.clone())
             };
             tokio::select! {
-                // Outside of a swarm the channel is closed, and only a new state ends the wait.
+                // Outside a swarm, the manager channel is closed and `other` yields `None`, so only a state
+                // change ends the wait.
                 Some(manager) = other => return manager,
                 Ok(()) = state.changed() => {}
                 else => std::future::pending().await,
@@ -151,7 +152,7 @@ impl NodeDaemon for Daemon {
     }
 
     fn local_network_ids(&self) -> Arc<BTreeMap<String, String>> {
-        // The driver knows the local networks before the overlay is up.
+        // Ask the network driver, which knows the local networks even before the overlay network is up.
         let ids = self
             .channels()
             .map(|_| self.context.driver.local_networks().borrow().clone());

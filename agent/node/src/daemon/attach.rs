@@ -155,8 +155,9 @@ pub async fn detach(channels: &MemberChannels, id: &str) -> Result<(), ApiError>
     update(channels, id, None).await
 }
 
-/// Removes the reservation if `container_id` is `None`. Returns once this node's assignments reflect the
-/// change, because the client's next request reads the container's attachments from them.
+/// Assigns the reserved address to a container, or releases it if `container_id` is `None`. Returns once this
+/// node's assignments reflect the change, because the client's next request reads the container's attachments
+/// from them.
 async fn update(channels: &MemberChannels, id: &str, container_id: Option<String>) -> Result<(), ApiError> {
     let request = UpdateAttachment {
         id: id.to_string(),
@@ -184,7 +185,7 @@ async fn update(channels: &MemberChannels, id: &str, container_id: Option<String
         .await
         .is_err()
     {
-        // The change is stored, so the request has not failed.
+        // Only log the timeout. The managers have stored the change, so the request has succeeded.
         tracing::warn!(
             attachment = id,
             "the managers did not tell this node of a changed attachment in time"

@@ -19,15 +19,15 @@ use super::{Daemon, State};
 use crate::io::assignment_cache::AssignmentCache;
 use crate::member::{Member, StartParams};
 
-/// Starts a degraded membership from the files that are left. Without its certificate, the node contacts no
-/// manager.
+/// Resumes the swarm membership as far as the remaining files allow. If the node's certificate is lost, it
+/// contacts no manager.
 pub(super) fn start_degraded(daemon: &Daemon, failure: &RunError, slot: &mut Option<Member>) {
     let mut text = chain(failure);
     if !matches!(failure, RunError::Missing { .. } | RunError::Unfinished { .. }) {
         text = format!("{text}. {RECOVERY_HINT}");
     }
     tracing::error!(error = text, "what this node stored of its swarm");
-    // The leftovers of an interrupted init, join or leave are not a membership.
+    // Files from an interrupted init, join or leave hold no membership that could be resumed.
     let salvaged = match failure {
         RunError::Unfinished { .. } => None,
         _ => salvage_membership(daemon),
@@ -75,8 +75,8 @@ fn placeholder_identity(desired: &DesiredState, cluster_id: &str) -> Identity {
 }
 
 impl Daemon {
-    /// Fails if the node runs a degraded membership. The damage must be repaired first, or the node must
-    /// leave. An interrupted init or join may simply be repeated.
+    /// Fails if the node's swarm files are missing or damaged. The damage must be repaired first, or the node
+    /// must leave. An interrupted init or join may simply be repeated.
     pub(super) fn refuse_if_broken(&self) -> Result<(), ApiError> {
         match &*self.state.borrow() {
             State::Broken(text, Some(_)) => Err(error(503, text)),

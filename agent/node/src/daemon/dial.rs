@@ -14,7 +14,8 @@ use skep_network::io::namespace::run_at_path;
 
 use crate::state::MemberChannels;
 
-/// On loopback, a listener accepts at once unless its backlog is full.
+/// The timeout for connecting to the port. On loopback, a listener accepts at once unless its backlog is
+/// full.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn dial(
@@ -37,7 +38,7 @@ pub async fn dial(
     })
 }
 
-/// The first process of a task's container.
+/// Returns the pid of the container's main process, if the container is running.
 fn pid(channels: &MemberChannels, container_id: &str) -> Option<i64> {
     let statuses = channels.statuses.borrow();
     let mut containers = statuses.values().filter_map(|status| status.container.as_ref());

@@ -273,7 +273,7 @@ fn member_status(channels: &MemberChannels) -> MemberStatus {
         .flatten()
         .map(|problem| problem.text)
         .collect();
-    // The clock has a row of its own.
+    // The clock finding is left out, because `skep status` shows it in a separate row.
     let findings = warnings::findings(channels)
         .into_iter()
         .filter(|finding| finding.id != "clock");

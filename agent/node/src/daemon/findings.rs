@@ -26,7 +26,8 @@ use crate::io::nat;
 use crate::state::{AgentContext, MemberChannels};
 
 const RECOVERY_REMEDY: &str = "docs/guides/disaster-recovery.md says what to do";
-/// Warns against `--force-new-cluster`: if the other managers still work, it creates a second swarm.
+/// The remedy for a node that reaches no other node. It steers users away from `--force-new-cluster`, which
+/// would create a second swarm if the other managers still work.
 const ISOLATED_REMEDY: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/guides/disaster-recovery.md";
 const NO_QUORUM_REMEDY: &str = "start the managers that are down. Only if more than half of them are lost for good, see docs/guides/disaster-recovery.md";
 const RECONNECT_REMEDY: &str =
@@ -176,7 +177,7 @@ fn manager_findings(channels: &MemberChannels) -> Vec<Finding> {
     };
     let mut found = Vec::new();
     if manager.is_waiting_for_disk() {
-        // The storage finding already covers this.
+        // The full or failing disk is already reported as a storage problem.
         return Vec::new();
     }
     if let Some(reason) = &*manager.halted().borrow() {

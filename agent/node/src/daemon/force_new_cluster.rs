@@ -88,8 +88,8 @@ impl Daemon {
         let (member_info, identity) = stored.ok_or_else(not_in_a_swarm)?;
         let roster = authorization::roster(&running.manager.state().borrow());
         let mut start = restart::start_params(member_info, identity, Some(running), unlock_key, desired);
-        // The cached assignments may come from a swarm that continued without this manager. The node would
-        // then distrust its own manager.
+        // Take the list of managers from the Raft state. The cached assignments may come from a swarm that
+        // continued without this manager, and the node would then distrust its own manager.
         start.managers.roster = roster;
         // The address is set explicitly, because the assignment cache may have been lost.
         start.data_path_address = addresses.data_path.to_string();
@@ -97,11 +97,12 @@ impl Daemon {
     }
 }
 
-/// The address of another manager whose swarm works, as far as this node can tell.
+/// Returns the address of another manager that still has a leader, as far as this node can tell.
 async fn find_manager_with_leader(channels: &MemberChannels) -> Option<String> {
     match channels.manager() {
         Some(manager) => manager.find_peer_with_leader().await,
-        // This worker was a manager before the swarm continued without it.
+        // The swarm continued without this former manager and made it a worker. Use the manager of its
+        // session.
         None => channels.session_status.borrow().manager.clone(),
     }
 }

@@ -68,7 +68,7 @@ pub async fn update_addresses(
         errors.extend(stored.err().map(|error| chain(&error)));
     }
     for error in errors {
-        // The next start finds the address again.
+        // A failure to store the address is only logged, because the next start finds the address again.
         tracing::warn!(error, "keep the new address");
     }
     // Record the interfaces now, because the address may change again before the watcher has seen it.

@@ -25,7 +25,7 @@ use crate::io::{local_networks, nat};
 use crate::member::StartParams;
 use crate::state::AgentContext;
 
-/// After this time, Docker responds to the client and continues the join in the background (moby
+/// How long `join` waits before it responds to the client and continues in the background, as in Docker (moby
 /// daemon/cluster: swarmConnectTimeout).
 const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -33,7 +33,7 @@ const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct Addresses {
     pub(super) listen: SocketAddr,
     pub(super) advertise: SocketAddr,
-    /// Empty means the same as `advertise`.
+    /// The data path address. Empty means the same as `advertise`.
     pub(super) data_path: String,
 }
 

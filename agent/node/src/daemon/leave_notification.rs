@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::state::MemberChannels;
 
-/// Timeout for the notification if the quorum does not depend on it.
+/// The timeout for notifying the managers, when the quorum does not depend on the notification.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a manager waits for the next leader and for the Raft membership change.
 const MANAGER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,7 +35,8 @@ pub(super) async fn notify_managers(
         let result = retry_leave(leave, progress).await;
         return result.map_err(|failure| recovery_hint(&channels.node_id, &failure));
     }
-    // A sole manager has nobody to notify, and a stopped manager would not respond to its own request.
+    // Notify the managers unless this node's own manager knows no leader. A sole manager has nobody else to
+    // notify, and a stopped manager would not respond to its own request.
     let manager = channels.manager();
     if manager.is_none_or(|manager| manager.leader().borrow().is_some())
         && let Err(failure) = leave(NOTIFY_TIMEOUT).await

@@ -10,9 +10,10 @@ use skep_model::NodeState;
 
 use crate::state::MemberChannels;
 
-/// Every member responds with its `node_id`. The leader adds `index`, a Raft index that includes all changes
-/// committed before the request. It also adds `applied`, which maps the id of each ready node to the index
-/// that the node's network has applied.
+/// Builds the response. Every node includes its `node_id`. The leader adds two fields:
+///
+/// - `index`: a Raft index that covers all changes committed before the request;
+/// - `applied`: for each ready node, by id, the index that the node's network has applied.
 pub async fn report(channels: &MemberChannels) -> Value {
     let leader = channels
         .manager()

@@ -122,7 +122,7 @@ pub(super) fn start_params(
         address,
         advertise: member_info.advertise,
         data_path_address: underlay,
-        // The session's first node status has no Engine info. That follows when the Engine responds.
+        // The first node status has no description. The session sends one once the Docker Engine responds.
         description: None,
         desired,
     }

@@ -18,7 +18,7 @@ use skep_model::desired::DesiredState;
 
 const FORMAT_VERSION: u32 = 1;
 
-/// The file's content.
+/// The stored form of the assignment cache (`ledger.pb`): the node's assignments and their Raft index.
 #[derive(Clone, PartialEq, Message)]
 struct Record {
     #[prost(uint32, tag = "1")]

@@ -32,7 +32,8 @@ pub fn detect(addresses: &NodeAddresses) -> Result<Option<Nat>, SystemError> {
     } else {
         system::source_address_for(SocketAddr::new(public, DEFAULT_PORT))?
     };
-    // Both are equal for an address on the loopback interface, which `system::interfaces` omits.
+    // An address on the loopback interface gets here too, because `system::interfaces` omits it. Then `local`
+    // equals `public`, and there is no NAT.
     Ok((local != public).then_some(Nat {
         public,
         local,

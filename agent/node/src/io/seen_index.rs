@@ -29,8 +29,8 @@ impl SeenIndexFile {
         }
     }
 
-    /// Returns `None` if the file is missing or unreadable. That is harmless, because managers query several
-    /// nodes.
+    /// Reads the stored Raft index. Returns `None` if the file is missing or unreadable. That is harmless,
+    /// because managers query several nodes.
     pub fn load(&self) -> Option<CommitProof> {
         let bytes = disk::read(&self.path).ok()?;
         CommitProof::decode(bytes.as_slice()).ok()

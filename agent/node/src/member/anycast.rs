@@ -53,7 +53,7 @@ pub async fn run(channels: Channels, mut is_shutting_down: watch::Receiver<bool>
     }
 }
 
-/// Returns only on an error.
+/// Keeps the anycast routes up to date. Returns only on an error.
 async fn reconcile(
     channels: &Channels,
     is_shutting_down: &mut watch::Receiver<bool>,
@@ -68,7 +68,7 @@ async fn reconcile(
             POLL_INTERVAL
         };
         let reason = reason(channels, *is_shutting_down.borrow_and_update());
-        // The routes of the previous agent stay until the network is up or has failed.
+        // After an agent restart, leave the existing routes alone until the network is up or has failed.
         if reason.is_some() || *channels.applied.borrow() != 0 {
             let desired = if reason.is_some() {
                 BTreeSet::new()

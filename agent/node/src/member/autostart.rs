@@ -51,7 +51,7 @@ pub async fn run(
     }
 }
 
-/// Tries all containers, and returns the first error.
+/// Starts all containers that are due to start, even if some fail. Returns the first error.
 async fn start_due(engine: &Engine, attached: &BTreeSet<&str>) -> Result<(), EngineError> {
     if attached.is_empty() {
         return Ok(());

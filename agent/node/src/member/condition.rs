@@ -24,7 +24,7 @@ pub async fn run(
 ) {
     loop {
         let mut changes = Changes::default();
-        // The manager's notice has no channel, so it is reread whenever anything else changes.
+        // The manager's warning (`notice`) has no channel, so it is reread whenever anything else changes.
         changes.read(reporter.subscribe());
         changes.read(description.clone());
         let manager = changes.read(manager.clone());
@@ -62,7 +62,7 @@ pub async fn run(
     }
 }
 
-/// The next change of each channel that was read.
+/// Futures that complete when a watch channel changes, one for each channel that was read.
 #[derive(Default)]
 struct Changes(Vec<BoxFuture<'static, ()>>);
 

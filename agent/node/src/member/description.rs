@@ -18,7 +18,7 @@ use tokio::time::Instant;
 /// The Engine's info is refreshed this often, regardless of events. Each request makes the Engine start two
 /// processes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// Plugins that register through a file cause no event, so their directories are polled.
+/// How often the Engine's plugin directories are polled. Plugins that register through a file cause no event.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped. The task that connects to the Engine publishes the first description.
@@ -49,7 +49,7 @@ async fn watch_engine(
 ) -> Result<(), EngineError> {
     // The Engine is busy right after its start.
     tokio::time::sleep(POLL_INTERVAL).await;
-    // An Engine that has just started knows no driver.
+    // An Engine that has just started has not loaded any volume driver yet.
     known_drivers.clear();
     let mut changes = std::pin::pin!(engine.daemon_events()?);
     let mut due = Instant::now() + REFRESH_INTERVAL;

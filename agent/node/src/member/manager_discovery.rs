@@ -23,7 +23,8 @@ use tokio::time::sleep;
 use crate::state::{MemberChannels, SessionStatus, add_manager};
 
 const PROBE_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// This interval is longer than a normal leader change, so that a leader change causes no DNS queries.
+/// The interval between searches through DNS. It is longer than a normal leader change, so that a leader
+/// change causes no DNS queries.
 const DNS_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The channels that this task uses.
@@ -69,7 +70,7 @@ pub async fn run(channels: Channels) {
     tokio::join!(by_probes, by_names);
 }
 
-/// Returns once the node has had no session both before and after a delay.
+/// Waits until the node has no session with a manager, and still has none `delay` later.
 async fn wait_until_disconnected(channels: &Channels, delay: Duration) {
     let mut session = channels.session_status.clone();
     loop {
@@ -146,7 +147,8 @@ async fn try_hosts(channels: &Channels, hosts: Vec<IpAddr>) {
 
 async fn try_address(channels: &Channels, address: String) {
     match ping_manager(&channels.credentials, &address).await {
-        // The session shows a refusal in `skep status`.
+        // A manager that refuses this node counts as found. The session then shows the refusal in
+        // `skep status`.
         Ok(()) | Err(PingError::Refused { .. }) => {
             tracing::info!(address, "found a manager at a new address");
             let manager = channels.manager.borrow().clone();

@@ -114,7 +114,7 @@ pub async fn forward_applied_index(
     }
 }
 
-/// Without a data plane, all assignments count as applied at once.
+/// Marks all assignments as applied at once. Used on a node without a data plane.
 pub async fn apply_nothing(mut desired: watch::Receiver<DesiredState>, index: watch::Sender<u64>) {
     desired.mark_changed();
     while desired.changed().await.is_ok() {

@@ -26,13 +26,14 @@ use crate::core::condition::Component;
 use crate::core::role::{RoleState, Step, may_replace, next_step, renewal_delay};
 use crate::state::{ConditionReporter, MemberChannels, RoleStatus};
 
-/// The system clock may be changed, so the renewal time is recomputed at least this often.
+/// The longest time before the certificate's renewal time is recomputed, because the system clock may be
+/// changed.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval for checking whether the manager stopped because of failed disk writes, and whether the disk has
 /// recovered.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The leader's response to [`Step::JoinRaft`] can arrive before the log entries that make this manager a
-/// member. The request is repeated only after this delay, so that the entries can arrive.
+/// The delay before [`Step::JoinRaft`] is repeated. The leader's response can arrive before the log entries
+/// that make this manager a member, so these entries need time to arrive.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// This node's manager, shared with the code that stops the membership.
@@ -109,9 +110,9 @@ enum RoleError {
     Lock(#[source] RunError),
 }
 
-/// Runs until the membership ends. The end cancels only waits. A step that starts or stops the manager, or
-/// that writes files, runs to completion, because the node may next remove those files or start another
-/// manager.
+/// Keeps the node's certificate and manager in line with its role, until the membership ends. Only waits are
+/// cancelled then. A step that starts or stops the manager, or that writes files, runs to completion, because
+/// the node may next remove those files or start another manager.
 pub async fn run(mut setup: Setup) {
     let mut backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(15));
     let mut jitter: f64 = rand::random();
@@ -214,7 +215,8 @@ impl Setup {
         }
     }
 
-    /// Stops the manager so that it can be restarted. Until then, users still see why it had halted.
+    /// Stops the manager so that it can be restarted. Until the restart, users still see why the manager had
+    /// halted.
     async fn stop_for_restart(&mut self) {
         let running = self.running.lock().await.take();
         if let Some(running) = running {
@@ -228,7 +230,7 @@ impl Setup {
             is_starting: self.stored_raft_id.is_some(),
             error: error.map(|error| chain(error)).unwrap_or_default(),
         };
-        // Only a failed restart of the manager is reported to the other managers.
+        // Of all role errors, only a failed restart of the manager is reported to the swarm.
         self.channels
             .reporter
             .set_problem(Component::Role, status.is_starting.then(|| status.error.clone()));
@@ -341,7 +343,8 @@ impl Setup {
         let mut managers = self.channels.managers.borrow().clone();
         let listed = managers.addresses.clone();
         managers.addresses.retain(|address| *address != running.advertise);
-        // A voter that only changed its address may itself be the leader.
+        // Also try this node's own address: a voter that has only changed its address may itself be the
+        // leader.
         let own_address = running.is_voter().then(|| running.advertise.clone());
         managers.addresses.extend(own_address);
         // The leader may have moved too. This step is then taken again with the leader's new address.
@@ -352,7 +355,7 @@ impl Setup {
                 .await
                 .is_ok()
         };
-        // The managers refuse a node that was demoted meanwhile, so it would retry forever.
+        // Stop trying if this node is demoted meanwhile. The managers would refuse every retry.
         let mut desired = self.channels.desired.clone();
         let has_other_role = |desired: &DesiredState| {
             let assigned = desired.assignments.swarm.as_ref().map(|swarm| swarm.raft_id);
@@ -385,7 +388,7 @@ impl Setup {
             .await
             .map_err(RoleError::Stop)?;
         self.stored_raft_id = None;
-        // A worker's key is never locked.
+        // Autolock does not apply to a worker, so its key is stored unencrypted.
         self.unlock_key = None;
         self.save().await
     }

@@ -55,7 +55,7 @@ impl CallLimiter {
                 return self.with_timeout(permit);
             }
             drop(permit);
-            // The sender lives as long as `self`.
+            // This wait cannot fail, because the channel's sender lives as long as `self`.
             let _none = starting.wait_for(|waiting| *waiting == 0).await;
         }
     }

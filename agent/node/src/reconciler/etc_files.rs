@@ -30,7 +30,8 @@ const HOSTS: &str = "hosts";
 /// In `extra_hosts`, Docker replaces this keyword with an address of the node.
 const HOST_GATEWAY: &str = "host-gateway";
 const RESOLVER_TIMEOUT: Duration = Duration::from_secs(120);
-/// The container can write to its resolv.conf, so the agent limits how much of it is read.
+/// Max number of bytes that the agent reads from a task's resolv.conf, because the container can write to
+/// that file.
 const MAX_RESOLV_CONF_LEN: u64 = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -130,7 +131,7 @@ fn use_loopback(path: &Path) -> io::Result<()> {
         return Ok(());
     };
     let new = format!("nameserver {DOCKER_RESOLVER}\n{rest}");
-    // The padding keeps the file valid until it is truncated.
+    // Pad the new text to the old length, so that the file is valid even before it is truncated.
     let padded = new.clone() + &"\n".repeat(old.len() - new.len());
     file.write_all_at(padded.as_bytes(), 0)?;
     file.set_len(new.len() as u64)

@@ -36,8 +36,8 @@ use crate::io::{dynamic_ports, sockets};
 
 /// Swarm's default of `--stop-grace-period`.
 const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// How long a container waits for the data plane to catch up. Then it starts anyway, and the tables follow
-/// later.
+/// How long a container's start waits for the data plane to apply the task's assignments. After this time the
+/// container starts anyway, and the eBPF tables follow later.
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Docker's error for an IP address that another container on the node has (moby daemon/libnetwork/ipamapi).
@@ -78,7 +78,7 @@ pub struct Worker {
     pub limiter: CallLimiter,
     pub pulls: Pulls,
     pub volumes: Preparer,
-    /// Whether the Engine may have images of `skep test` or of the gateway.
+    /// Whether the Engine may have built-in images: those of `skep test` and of the gateway.
     pub may_have_builtin_images: Mutex<bool>,
     pub gateway: GatewayFiles,
     /// The create and start calls in flight. A node that leaves its swarm waits for them, so that its cleanup
@@ -316,7 +316,7 @@ impl Worker {
             context.networks.push((engine_id, Some(attachment.clone())));
         }
         if task.networks.iter().all(|network| network.addresses.is_empty()) {
-            // The node's DNS is reachable only through overlays.
+            // The task is on no overlay network, so it cannot reach the node's DNS.
             return Ok(context);
         }
         let dir = self.files.directory(&task.id);
@@ -344,8 +344,8 @@ impl Worker {
         }
     }
 
-    /// The task waits while the node's network is starting. If the start has failed, the task is rejected so
-    /// that it can run on another node.
+    /// Returns the outcome for a task while the node's network is not up. The task waits if the network is
+    /// still starting. If the start has failed, the task is rejected so that it can run on another node.
     fn network_unavailable(&self) -> Outcome {
         match self.channels.reporter.problem(Component::NetworkStart) {
             None => Outcome::Retry {
@@ -396,8 +396,8 @@ impl Worker {
             let reason = "the allow list of the task's host ports is not in force yet".into();
             return Outcome::Retry { reason };
         }
-        // A new volume exists only from this point on, and an old one may have changed since the container
-        // was created.
+        // Check the volumes again before the start. A new volume did not exist before the container was
+        // created, and an existing one may have changed since.
         if let Err(outcome) = self.prepare_volumes(task_id).await {
             return outcome;
         }
@@ -435,8 +435,8 @@ impl Worker {
         }
     }
 
-    /// Waits until the data plane enforces the task's allow list. The data plane learns the numbers of
-    /// dynamic ports from the managers.
+    /// Waits until the data plane enforces the task's allow list. For dynamically chosen ports, the port
+    /// numbers must first come back from the managers in the assignments.
     async fn await_allow_list(&self, task_id: &str) {
         let has_list = self
             .channels
@@ -571,10 +571,12 @@ impl Worker {
         Outcome::Listening
     }
 
-    /// Waits until the task has no connections, for at most `remaining`. The container's own sockets show
-    /// every connection, whether it came through a published port, a VIP or the task's own address. The flow
-    /// tables do not, because only the client's node knows a VIP's flow. The first check is delayed by one
-    /// interval, for connections that were in flight when the last node removed the task from its tables.
+    /// Waits until the task has no connections, for at most `remaining`.
+    ///
+    /// This reads the container's own sockets, which show every connection: through a published port, a VIP
+    /// or the task's own address. The flow tables are not enough, because only the client's node knows a
+    /// VIP's flow. The first check is delayed by one poll interval, so that connections that are still in
+    /// flight can arrive.
     async fn drain(&self, task_id: &str, pid: i64, remaining: Millis) -> Outcome {
         let is_dropped = || {
             let desired = self.channels.desired.borrow();
@@ -717,7 +719,8 @@ fn engine_error_outcome(error: EngineError, end: impl Fn(String) -> Outcome) -> 
     }
 }
 
-/// Waits until the driver and the tables know the task.
+/// Waits until the node's network has applied the assignments at Raft index `index`, so that the network
+/// driver and the eBPF tables know the task.
 async fn wait_for_data_plane(network: &Network, index: u64) {
     let mut applied = network.applied();
     let caught_up = applied.wait_for(|&at| at >= index);

@@ -16,7 +16,7 @@ pub struct Backup {
     pub volumes: Vec<String>,
     /// The host name of the node that had the data.
     pub node: String,
-    /// The identities of the volumes. Empty for a manually created snapshot.
+    /// The swarm volumes that the data came from. Empty for a snapshot that was created by hand.
     pub identities: Vec<Identity>,
     /// The id of the swarm that made the backup.
     pub swarm: String,
@@ -34,7 +34,7 @@ pub struct Identity {
     pub generation: u64,
     /// The backup's number in its swarm.
     pub backup_number: u64,
-    /// The slots that used the volume, as `SERVICE.SLOT`.
+    /// The task slots that used the volume, as `SERVICE.SLOT`.
     pub users: Vec<String>,
 }
 

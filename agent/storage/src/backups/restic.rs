@@ -36,11 +36,11 @@ use crate::error::Error;
 
 /// The tag that marks Skep's snapshots. Snapshots without it come from other tools.
 const SWARM_TAG: &str = "skep-swarm=";
-/// A snapshot has this tag for each of [`Backup::identities`].
+/// The prefix of the tags that store [`Backup::identities`], one tag for each volume.
 const VOLUME_TAG: &str = "skep-volume=";
 
-/// restic stores the mode as Go's `fs.FileMode`. These are the bits for setuid, setgid and sticky in Linux
-/// and in Go.
+/// The setuid, setgid and sticky bits, each as a pair of its Linux and its Go value. restic stores the mode
+/// as Go's `fs.FileMode`.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 const FIFO: u32 = 0o010_000;
 const CHARACTER_DEVICE: u32 = 0o020_000;
@@ -180,8 +180,8 @@ impl Repository {
         let damaged_packs = self.hide_damaged_packs()?;
         let shared = self.shared;
         let snapshot = shared.check(self.inner.get_snapshot_from_str(id, |_| true))?;
-        // A blob that was stored again appears in the index twice. Only the checked index is guaranteed to
-        // choose the intact pack.
+        // If a pack is damaged, a later backup stores its blobs again, so they appear in the index twice.
+        // Only the library's checked index is guaranteed to choose the intact pack.
         let repository = shared.check(match damaged_packs.is_empty() {
             true => self.inner.to_indexed(),
             false => self.inner.to_indexed_checked(),
@@ -199,7 +199,8 @@ impl Repository {
     /// and is deleted by a call at least 23 hours later. No backup may run concurrently. `now` is in
     /// nanoseconds since 1970. The backups whose ids are in `keep` never expire.
     pub fn prune(self, swarm: &str, now: i64, keep: &[String]) -> Result<usize, Error> {
-        // An expired backup may be the last one that can be restored.
+        // Remove nothing from a damaged repository, because an expired backup may be the last one that can be
+        // restored.
         if let Some(pack) = self.hide_damaged_packs()?.first() {
             return Err(Error::Backup(format!(
                 "{} is missing or has a wrong size in {}, so some backups may be damaged and none is removed: put the file back, or run `restic rebuild-index` and forget the backups that `restic check` names",
@@ -227,12 +228,12 @@ impl Repository {
         Ok(ids.len())
     }
 
-    /// Returns the indexed packs that are missing or have the wrong size. If there are any, later listings
-    /// contain only the intact packs.
+    /// Returns the pack files that the index lists but that are missing or have the wrong size. If there are
+    /// any, the library sees only the intact, indexed packs from then on.
     ///
-    /// The library's checked index leaves out the packs that are not listed, so a backup stores their data
-    /// again. But it fails on a truncated pack, and it adds packs without an index entry, which prune would
-    /// delete. So both kinds are hidden from it.
+    /// The library's checked index leaves out packs that it does not see, so the next backup stores their
+    /// data again. Two kinds of packs must be hidden from it. Truncated packs would make it fail. Packs
+    /// without an index entry would be added to it, although prune would delete them.
     fn hide_damaged_packs(&self) -> Result<BTreeSet<Id>, Error> {
         let shared = &self.shared;
         // The index is read first, because a concurrent backup writes its packs before its index.
@@ -367,7 +368,7 @@ impl ReadBackend for Shared {
             return Ok(packs.clone());
         }
         let files = self.call(|storage| storage.list(kind.dirname()))?.into_iter();
-        // A crash of the storage can leave an empty file. It holds nothing, and the library would fail on it.
+        // Skip empty snapshot files, which a crash of the storage can leave. The library would fail on them.
         let is_empty_snapshot = |size| kind == FileType::Snapshot && size == 0;
         Ok(files
             .filter(|(_, size)| !is_empty_snapshot(*size))

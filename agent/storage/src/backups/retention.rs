@@ -16,8 +16,8 @@ const KEEP_WITHIN: i64 = 2 * DAY;
 /// Maps a time to the number of its day, week or month.
 type Period = fn(i64) -> i64;
 
-/// For each kind of period, the number of periods whose last backup is kept. Weeks begin on Monday, and 1
-/// January 1970 was a Thursday.
+/// How many daily, weekly and monthly backups are kept. The last backup of each period counts. Weeks begin on
+/// Monday, and 1 January 1970 was a Thursday.
 const RETENTION_POLICY: [(usize, Period); 3] = [
     (7, |at| at.div_euclid(DAY)),
     (4, |at| (at.div_euclid(DAY) + 3).div_euclid(7)),
@@ -29,10 +29,11 @@ fn month(at: i64) -> i64 {
     i64::from(date.year()) * 12 + i64::from(date.month())
 }
 
-/// The backups of `swarm` that none of their volumes needs any more. `now` is in nanoseconds since 1970.
+/// Returns the backups of `swarm` that the retention policy keeps for none of their volumes. `now` is in
+/// nanoseconds since 1970.
 pub fn expired<'a>(backups: &'a [Backup], swarm: &str, now: i64) -> Vec<&'a Backup> {
     let mut old: Vec<&Backup> = backups.iter().filter(|backup| backup.swarm == swarm).collect();
-    // A backup with a future timestamp must not displace real ones.
+    // Ignore backups with a future timestamp, so that they do not make real ones expire.
     old.retain(|backup| backup.at <= now);
     old.sort_by_key(|backup| std::cmp::Reverse(backup.at));
     let mut histories: BTreeMap<(&str, &str), Vec<&Backup>> = BTreeMap::new();

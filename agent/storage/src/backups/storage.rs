@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use skep_common::{FileContext, FileError, chain, disk, if_found};
 
-/// Stores a repository's files. Names consist of components separated by `/`. Each error is a complete
-/// user-facing clause.
+/// Stores a repository's files. Names consist of components separated by `/`. Each error is a text that can
+/// be shown to users as it is.
 pub trait Storage: Send + Sync + 'static {
     /// The storage's location, for messages.
     fn location(&self) -> String;
@@ -56,8 +56,8 @@ impl Storage for DirStorage {
     fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String> {
         let mut files = Vec::new();
         list_recursive(&self.0.join(dir), &mut files).map_err(format_error)?;
-        // An empty list from a file system that has just been unmounted would look like a repository without
-        // backups.
+        // Check that the directory still exists. If its file system has just been unmounted, the empty list
+        // would look like a repository without backups.
         fs::metadata(&self.0)
             .on_file("look at", &self.0)
             .map_err(format_error)?;

@@ -1,7 +1,8 @@
 //! The hashes of a file's blocks, and which blocks differ.
 //!
 //! Databases write pages in place, so blocks have fixed boundaries. With blocks of 16 KiB, a change of 1 % of
-//! the 8 KiB pages sends 2 % of the file. Files are read in spans of 64 blocks.
+//! the 8 KiB pages sends 2 % of the file. Files are read 64 blocks at a time. Such a group of blocks is
+//! called a *span*.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +11,7 @@ use std::sync::LazyLock;
 /// The size of a block in bytes.
 pub const BLOCK_SIZE: usize = 16 << 10;
 pub const BLOCKS_PER_SPAN: usize = 64;
-/// The size of a span in bytes.
+/// The size in bytes of a span, the group of blocks that is read at once.
 pub const SPAN_SIZE: u64 = (BLOCK_SIZE * BLOCKS_PER_SPAN) as u64;
 
 /// The first 128 bits of BLAKE3.

@@ -4,10 +4,11 @@
 /// is the time of the previous commit, and `standby` is the standby's current time. All are in nanoseconds
 /// since 1970.
 ///
-/// A result before `previous` means that both clocks contradict `previous`. The caller must then correct the
-/// history.
+/// The result is earlier than `previous` only if both clocks are earlier than `previous`. The caller must
+/// then correct the times in the history.
 pub fn commit_time(source: i64, previous: i64, standby: i64) -> i64 {
-    // If the source's time were recorded, a restore to an earlier time would return this newer data.
+    // If only the source's clock is behind, use the standby's. Otherwise a restore to an earlier time would
+    // return this newer data.
     let source_is_behind = source < previous && previous <= standby;
     if source_is_behind { standby } else { source }
 }

@@ -90,13 +90,13 @@ impl Entry {
 /// All entries of a directory tree, by path. A directory comes before its contents.
 pub type Tree = BTreeMap<Vec<u8>, Entry>;
 
-/// Estimates the memory, in bytes, that one name takes across all data structures of a pass.
+/// Estimates the memory, in bytes, that one path takes across all data structures of a transfer pass.
 pub fn name_memory(path: &[u8]) -> u64 {
     1024 + 4 * path.len() as u64
 }
 
-/// Numbers the files of a tree from 0, in the order of their first names. Returns a number for each name.
-/// Hard links share a number.
+/// Returns a file number for each path of the tree. Files are numbered from 0, in the order in which they
+/// first appear. Hard links share a number.
 pub fn number_files(tree: &Tree) -> Vec<usize> {
     let mut linked: HashMap<Inode, (usize, &Kind)> = HashMap::new();
     let mut count = 0;

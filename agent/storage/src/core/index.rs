@@ -44,7 +44,8 @@ impl File {
     }
 }
 
-/// The parent of each name is a directory in the index, so no name traverses a symbolic link.
+/// The names and files of a standby copy. The parent of each name is a directory in the index, so no name
+/// traverses a symbolic link.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Index {
     /// The file id of each name. A directory comes before its contents.
@@ -67,7 +68,7 @@ pub struct IndexDiff {
 struct Name {
     #[prost(bytes = "vec", tag = "1")]
     name: Vec<u8>,
-    /// The id of the file, or 0 to remove the name.
+    /// The id of the file that the name refers to, or 0 if the name is removed.
     #[prost(uint64, tag = "2")]
     id: Id,
 }

@@ -1,4 +1,5 @@
-//! The sender's model of the target's directory: its names, its files, and the hashes of their blocks.
+//! The *replica* is the sender's in-memory model of the target's directory: its names, its files, and the
+//! hashes of their blocks.
 //!
 //! The sender updates the replica with each change that it sends. If the target cannot apply a change, the
 //! session ends. So the replica is always accurate in a live session.
@@ -20,12 +21,13 @@ pub struct File {
     pub blocks: BlockHashes,
     /// The file on the source that this file is a copy of.
     pub source: Option<Inode>,
-    /// If set, the contents equal the source's for as long as the source file has this stamp.
+    /// The source file's stamp (inode, size and timestamps) when it was last copied. While the source file
+    /// keeps this stamp, both files have the same contents.
     pub synced_stamp: Option<Stamp>,
-    /// If set, the contents equal those of this source file, except for the spans that the kernel's trace
-    /// reports as written.
+    /// The source file whose writes the kernel traces, if any. This file then differs from it only in the
+    /// parts that the trace reports as written.
     pub tracked: Option<Inode>,
-    /// The time (by `io::pages::now`) since which the contents have relied on that trace.
+    /// When passes began to read only the traced parts of the file, by the clock `io::pages::now`.
     pub partly_read_since: Option<Duration>,
     /// The hash of the attributes, and the access time, that were last sent. A change of the contents resets
     /// this field, because such a change also updates the target's timestamps and can clear setuid bits.
@@ -80,7 +82,7 @@ impl Replica {
         }
     }
 
-    /// Adds a name from the target's list.
+    /// Adds a name from the file listing that the target has sent.
     pub fn add_name(&mut self, path: Vec<u8>, listed: ListEntry) -> Result<(), Error> {
         self.account_memory(name_memory(&path) + listed.kind.target.len() as u64, 0)?;
         if listed.file > self.files.len() as u64 || i64::try_from(listed.size).is_err() {
@@ -97,7 +99,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Adds hashes from the target's list.
+    /// Adds block hashes from the file listing that the target has sent.
     pub fn add_hashes(&mut self, listed: &Hashes) -> Result<(), Error> {
         let (hashes, rest) = listed.hashes.as_chunks::<16>();
         let file = self.files.get(listed.file as usize);
@@ -129,8 +131,9 @@ impl Replica {
             .map(|(path, number)| (path.as_slice(), &self.files[*number]))
     }
 
-    /// Moves these names and their files to a new replica. `paths` must have either all names of a file or
-    /// none. The slots in `files` stay empty until the next [`arrange`](super::tree_diff::arrange).
+    /// Moves these names and their files to a new replica. `paths` must include all hard links of a file, or
+    /// none. The moved files leave empty slots in `files` until the next
+    /// [`arrange`](super::tree_diff::arrange).
     pub fn split_off(&mut self, paths: &BTreeSet<Vec<u8>>) -> Self {
         let mut subset = Self::default();
         let mut numbers = HashMap::new();

@@ -18,7 +18,8 @@ pub const STAGING_DIR_PREFIX: &str = ".skep-renamed";
 pub struct TreeDiff<'a> {
     /// The changes for the target, in order.
     pub changes: Vec<(Vec<u8>, Body)>,
-    /// For each file of the replica: the first path of its source file, and that file's entry.
+    /// For each file of the replica, the path and entry of the matching source file. For a file with hard
+    /// links, this is its first path.
     pub sources: Vec<(&'a [u8], &'a Entry)>,
 }
 
@@ -93,7 +94,7 @@ fn plan(old: &Names, new: &Names, successors: &[Option<usize>], kinds: &[&Kind])
         old.get(path)
             .is_some_and(|file| successors[*file].is_some_and(|next| new.get(path) == Some(&next)))
     };
-    // For each new file, a path at which it already exists on the target.
+    // For each file of the new tree, a path at which the target already has it, if any.
     let mut target_paths: Vec<Option<Vec<u8>>> = vec![None; kinds.len()];
     for (path, file) in new.iter().filter(|(path, _)| stays(path)) {
         target_paths[*file] = Some(path.clone());

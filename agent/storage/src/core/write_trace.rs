@@ -21,8 +21,8 @@ pub const DIRTY_EVENTS: [&str; 2] = [
 /// The event for the start of a direct or DAX write, and its filter: `IOMAP_WRITE` or `IOMAP_ZERO`, combined
 /// with `IOMAP_DIRECT` or `IOMAP_DAX` (include/linux/iomap.h).
 pub const DIRECT_START_EVENT: (&str, &str) = ("iomap/iomap_iter", "(flags & 3) && (flags & 272) && ");
-/// Groups of optional events. A group is used only if the kernel has all its events. A file system whose
-/// group is missing fails the self-test.
+/// Groups of optional trace events. A group is enabled only if the kernel has all its events. If the group
+/// for a file system is unavailable, the tracer's self-test fails on that file system.
 pub const EVENT_GROUPS: [&[&str]; 4] = [
     &[
         "ext4/ext4_truncate_enter",
@@ -48,17 +48,18 @@ pub const EVENT_GROUPS: [&[&str]; 4] = [
 /// The event for the end of a direct read or write. The kernel reports it after it has dropped the stale
 /// pages from its cache.
 pub const DIRECT_END_EVENT: &str = "iomap/iomap_dio_complete";
-/// A bypass or a direct write is assumed to have ended this long after it began.
+/// The longest time that a direct write, or a change that the trace does not locate (a bypass), is assumed to
+/// take.
 const MAX_WRITE_DURATION: Duration = Duration::from_secs(60);
-/// The max number of tracked direct writes without a reported end. Further writes count as a bypass, which
-/// bounds memory use.
+/// The max number of tracked direct writes without a reported end. Any further write marks the whole file as
+/// changed, which bounds memory use.
 const MAX_UNFINISHED: usize = 1 << 16;
-/// A direct write larger than this counts as a bypass. One call writes at most 2 GiB (`MAX_RW_COUNT` in
-/// include/linux/fs.h).
+/// A direct write larger than this marks the whole file as changed. One call writes at most 2 GiB
+/// (`MAX_RW_COUNT` in include/linux/fs.h).
 const MAX_DIRECT_BYTES: u64 = 1 << 31;
 
-/// A folio that was reported within this time may stay dirty after a sync, because the kernel reports a folio
-/// just before a sync can find it.
+/// A folio that was reported less than this long before a sync may still be dirty after it. The kernel
+/// reports a dirty folio slightly before a sync can find it.
 const SYNC_RACE_WINDOW: Duration = Duration::from_millis(100);
 
 /// A trace event. Inodes are identified without their device, so a file with the same number on another
@@ -104,7 +105,7 @@ pub fn parse(line: &str) -> Event {
             let length = after(" length ")?;
             Change::Began(start..start.checked_add(length)?.max(1))
         } else if line.starts_with("iomap_dio_complete:") {
-            // The offset has been advanced already. A negative result is an error.
+            // The event's offset is the end of the transferred range. A negative result is an error.
             match (after(" offset ")?, after(" error "), after(" ret ")) {
                 (end, Some(0), Some(length)) => Change::Ended(end.checked_sub(length)?..end),
                 // The program retries after EAGAIN, and the write stays unfinished until then.
@@ -126,15 +127,15 @@ pub struct WriteLog {
     /// The direct writes without a reported end. Maps each write's end offset to its start offset and start
     /// time.
     unfinished: BTreeMap<u64, (u64, Duration)>,
-    /// Until this time, the start of a direct write counts as a bypass.
+    /// Until this time, the start of a direct write marks the whole file as changed.
     warmup_until: Duration,
     unknown_until: Option<Duration>,
 }
 
 impl WriteLog {
-    /// `has_end_events` says whether the kernel has [`DIRECT_END_EVENT`]. Without that event, a direct write
-    /// that began just before `now` is never reported. So a file that gets direct writes is read completely
-    /// until such a write must have ended.
+    /// Creates an empty log. `has_end_events` says whether the kernel has [`DIRECT_END_EVENT`]. Without that
+    /// event, a direct write that began just before `now` is never reported. So for the first
+    /// `MAX_WRITE_DURATION`, a file that gets direct writes is read completely.
     pub fn new(now: Duration, has_end_events: bool) -> WriteLog {
         WriteLog {
             spans: BTreeMap::new(),

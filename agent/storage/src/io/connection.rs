@@ -73,7 +73,8 @@ pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Connect
             error = &mut reading => error,
             written = write_frames(BufWriter::with_capacity(BUFFER_SIZE, writer), &mut outgoing_rx) => match written {
                 Ok(()) => reading.await,
-                // The peer may have sent the reason why it closed the connection.
+                // After a failed write, keep reading for a while: the peer may have sent the reason why it
+                // closed the connection.
                 Err(error) => timeout(LINGER_TIMEOUT, reading).await.unwrap_or_else(|_| connection_error(&error)),
             },
         };

@@ -19,7 +19,7 @@ pub struct Job<'a> {
     pub file: usize,
     pub path: &'a [u8],
     pub entry: &'a Entry,
-    /// A snapshot of the file, which is read instead of the file.
+    /// A reflink snapshot of the file. If set, the job reads it instead of the live file.
     pub snapshot: Option<&'a File>,
     region: Region,
 }
@@ -126,7 +126,8 @@ pub fn snapshot(dir: &RootDir, path: &[u8], entry: &Entry) -> Result<File, Errno
     let original = open(dir, path, entry)?;
     let snapshot = fs::openat(dir.root(), ".", flags, fs::Mode::RUSR)?;
     fs::ioctl_ficlone(&snapshot, original)?;
-    // Before Linux 6.13, XFS hides an error in the middle of a clone (commit 7ce31f20a077).
+    // Check the size, because XFS before Linux 6.13 does not report an error in the middle of a clone (commit
+    // 7ce31f20a077).
     match fs::fstat(&snapshot)?.st_size.unsigned_abs() == entry.stamp.size {
         true => Ok(snapshot.into()),
         false => Err(Errno::NOSPC),

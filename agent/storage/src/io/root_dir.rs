@@ -27,13 +27,14 @@ const BTRFS: u32 = 0x9123_683E;
 
 pub struct RootDir {
     root: OwnedFd,
-    /// The side that error messages name, such as "source" or "target".
+    /// The side of the transfer that this directory is on, such as "source" or "target". It appears in error
+    /// messages.
     side: &'static str,
 }
 
 impl RootDir {
-    /// Fails if `location` contains a symbolic link. Otherwise, anyone who can write to a parent could
-    /// redirect it to any directory of the host.
+    /// Opens the directory. Fails if `location` contains a symbolic link, because anyone who can write to a
+    /// parent could use one to redirect access to any directory of the host.
     pub fn open(location: &Path, side: &'static str) -> Result<Self, Error> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = fs::openat2(fs::CWD, location, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
@@ -96,8 +97,8 @@ pub fn resolve_beneath(directory: BorrowedFd<'_>, path: &[u8]) -> Result<Handle>
     fs::openat2(directory, path, flags, Mode::empty(), resolve).map(Handle)
 }
 
-/// Maps errors caused by concurrent changes to the directory to `None`. `EAGAIN` means that another program
-/// holds a lease on the file.
+/// Returns `None` for errors that a concurrent change to the directory causes. That includes `EAGAIN`, which
+/// means that another program holds a file lease (fcntl(2)).
 pub fn none_if_changed<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -175,7 +175,8 @@ impl Budget {
     }
 }
 
-/// This is a set because `readdir` can return a name twice while the directory changes.
+/// The paths in one directory. This is a set because `readdir` can return a name twice while the directory
+/// changes.
 type Paths = BTreeSet<Vec<u8>>;
 
 fn read_entry(handle: Handle) -> Result<Entry, Errno> {

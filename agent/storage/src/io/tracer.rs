@@ -30,14 +30,16 @@ use crate::core::write_trace::{
 
 const TRACEFS: &str = "/sys/kernel/tracing";
 const INSTANCE_PREFIX: &str = "skep-";
-/// The trace buffer's total size, and its min size per CPU, in KiB. One MiB holds about 16,000 events.
+/// The size of the trace buffer in KiB: the total, and the minimum per CPU. One MiB holds about 16,000
+/// events.
 const BUFFER_KIB: (usize, usize) = (8192, 512);
 /// How often the trace buffers are drained.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The max number of watched inodes. A kernel filter must be shorter than 4,096 bytes, and each inode takes
 /// up to 20 bytes on a 4 PiB disk.
 const MAX_INODES: usize = 200;
-/// If the pipe is still not empty after this many reads, events are arriving faster than they can be read.
+/// The max number of reads when draining the trace pipe. If the pipe is still not empty then, events are
+/// arriving faster than they can be read.
 const MAX_READS: usize = 20_000;
 
 static SHARED_TRACER: Mutex<Weak<Mutex<Tracer>>> = Mutex::new(Weak::new());
@@ -45,7 +47,7 @@ static SHARED_TRACER: Mutex<Weak<Mutex<Tracer>>> = Mutex::new(Weak::new());
 /// For each watched inode, the blocks that may have changed, or `None` if any block may have.
 pub type Changes = BTreeMap<u64, Option<BlockBitmap>>;
 
-/// The time since the first call.
+/// Returns the time since this function was first called.
 pub fn now() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()
@@ -86,8 +88,8 @@ impl Watch {
         tracer.set_filter()
     }
 
-    /// Returns the changes since the last call with `reset`. After such a call, the caller must sync the file
-    /// system, and then read these blocks.
+    /// Returns the blocks that have changed since the last reset. If `reset` is true, the caller must then
+    /// sync the file system, and read these blocks afterwards.
     pub fn changes(&self, reset: bool) -> Changes {
         let mut tracer = self.tracer.lock();
         tracer.read_events();
@@ -179,8 +181,8 @@ fn shared_tracer() -> io::Result<Arc<Mutex<Tracer>>> {
 }
 
 struct Tracer {
-    /// The trace pipe. The instance cannot be removed while it is open, so it is closed before `instance` is
-    /// dropped.
+    /// The trace pipe. The tracer instance cannot be removed while the pipe is open, so this field is dropped
+    /// before `instance`.
     pipe: File,
     instance: Instance,
     /// Each event's directory, and the part of its filter that does not depend on the inodes.
@@ -264,7 +266,8 @@ impl Tracer {
         let inodes: BTreeSet<u64> = self.watches.values().flat_map(BTreeMap::keys).copied().collect();
         let old = self.filtered.take();
         if old.as_ref() != Some(&inodes) {
-            // No file has the inode 0.
+            // The filter starts with `ino==0`, which matches no file, so that it is valid even if the list is
+            // empty.
             let list: String = inodes.iter().map(|inode| format!("||ino=={inode}")).collect();
             for (event, condition) in &self.events {
                 fs::write(event.join("filter"), format!("{condition}(ino==0{list})"))?;

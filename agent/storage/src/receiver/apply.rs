@@ -18,7 +18,7 @@ use crate::io::root_dir::{Handle, RootDir, create_file};
 /// Up to this many changed files are synced individually. `syncfs` also waits for the data of all other
 /// programs, which can be slow.
 const MAX_SINGLE_SYNCS: usize = 128;
-/// The free space is checked again after this many bytes. A new name counts as one disk block.
+/// How many bytes are written between two checks of the free space. A new file name counts as one disk block.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 const BYTES_PER_NAME: u64 = 4096;
 
@@ -112,7 +112,7 @@ impl<'a> Target<'a> {
                 .resolve(&path)
                 .and_then(|handle| fs::fsync(handle.open(OFlags::RDONLY)?))
             {
-                // The name was removed. Its directory is in the set, too.
+                // The file was removed. Its directory is also in the set, so the removal is still synced.
                 Ok(()) | Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
                 // Symbolic links and special files cannot be synced individually.
                 Err(Errno::INVAL) => needs_all = true,

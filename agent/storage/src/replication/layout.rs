@@ -21,13 +21,14 @@ use crate::error::Error;
 /// The status of a standby copy. Times are in nanoseconds since 1970, by the source's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Message, serde::Serialize, serde::Deserialize)]
 pub struct StandbyStatus {
-    /// The newest recovery point. It is 0 until the first copy is complete.
+    /// The time of the newest recovery point. It is 0 until the first copy is complete.
     #[prost(int64, tag = "1")]
     pub at: i64,
-    /// The earliest recovery point whose data is identical to that of the newest one.
+    /// When the data last changed: the time of the earliest recovery point that has the same data as the
+    /// newest one.
     #[prost(int64, tag = "2")]
     pub changed_at: i64,
-    /// The oldest recovery point of the history.
+    /// The time of the oldest recovery point in the history.
     #[prost(int64, tag = "3")]
     pub oldest_at: i64,
     /// The duration of the last freeze on the source.
@@ -64,7 +65,7 @@ impl Head {
 /// The record of an earlier state in the history.
 #[derive(Clone, PartialEq, Message)]
 pub struct HistoryEntry {
-    /// The state's first recovery point.
+    /// The time of the first recovery point that had this state's data.
     #[prost(int64, tag = "1")]
     pub at: i64,
     /// When the next state replaced this one, in Unix seconds by the target's clock.
@@ -100,7 +101,7 @@ impl Layout {
         self.files().join(id.to_string())
     }
 
-    /// Reads the head. A copy without a head file is empty.
+    /// Reads the file `head`, which names the newest state. Without that file, the standby copy is empty.
     pub fn head(&self) -> Result<Head, Error> {
         Ok(read(&self.0.join("head"))?.unwrap_or_default())
     }

@@ -1,8 +1,8 @@
 //! The source's side of a replication session. Each round has these steps:
 //!
-//! 1. [`Replicator::catch_up`] sends the changes while the programs run.
-//! 2. [`Replicator::capture`] captures the last changes while the programs are frozen. It never waits for the
-//!    network.
+//! 1. [`Replicator::catch_up`] sends the changes while the programs that use the directories run.
+//! 2. [`Replicator::capture`] captures the last changes while these programs are frozen. It never waits for
+//!    the network.
 //! 3. [`Replicator::end_round`] sends these changes and the checksums of changed files, and commits a
 //!    recovery point on the target.
 

@@ -2,7 +2,7 @@
 //!
 //! The newest state is never modified before the next state is complete. Writes to its files go to a redo
 //! journal. New files are written directly, because no state refers to them yet. A commit first saves the
-//! bytes that it will overwrite, then replaces the head, and then applies the journal. After a crash,
+//! bytes that it will overwrite, then replaces the file `head`, and then applies the journal. After a crash,
 //! `store/repair.rs` replays the journal, or drops it.
 
 mod history;
@@ -28,7 +28,8 @@ use crate::io::root_dir::RootDir;
 use crate::options::Options;
 use crate::receiver::apply::Target;
 
-/// The free space is checked again after this many bytes. A change counts as at least one disk block.
+/// How many bytes are written between two checks of the free space. Each change counts as at least one disk
+/// block.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 const MIN_CHANGE_BYTES: u64 = 4096;
 
@@ -118,8 +119,8 @@ impl<'a> Store<'a> {
             Body::Attributes(attributes) => {
                 let (_, file) = self.index.find(&name)?;
                 let before = file.memory();
-                // Clone to drop spare capacity. A decoded message can have a lot of it, which the estimate
-                // would miss.
+                // The clone drops the decoded message's spare capacity, which can be large and which the
+                // memory estimate would miss.
                 file.attributes = Some(attributes.clone());
                 let added = file.memory().saturating_sub(before);
                 self.account_memory(added)
@@ -183,8 +184,8 @@ impl<'a> Store<'a> {
         };
         redo.append(id, change)?;
         self.replay_bytes = self.replay_bytes.saturating_add(bytes.max(MIN_CHANGE_BYTES));
-        // The journal contains all the data that was appended to files, so the limit must follow the new
-        // size.
+        // Base the journal's size limit on the new size of the data if that is larger, because all appended
+        // data goes into the journal.
         let size = self.bytes.max(self.head.status.bytes);
         match redo.bytes > size.saturating_mul(2).saturating_add(self.options.max_backlog) {
             true => Err(Error::Backlog),

@@ -1,5 +1,5 @@
-//! Restores a recovery point of a standby copy into real directories. With [`Options::may_link`], no data is
-//! written, but all of it is read once to verify the checksums.
+//! Restores a recovery point of a standby copy into real directories. With [`Options::may_link`], files are
+//! hard-linked instead of copied. All data is still read once to verify the checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

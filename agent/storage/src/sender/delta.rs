@@ -1,5 +1,5 @@
-//! Finds the part of a directory that has changed since the last pass. The programs are stopped or frozen
-//! meanwhile, so an unchanged file must cost no more than a check of its timestamps.
+//! Finds the part of a directory that has changed since the last pass. The programs that use the directory
+//! are stopped or frozen meanwhile, so an unchanged file must cost no more than a check of its timestamps.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::io::stamps;
 
 /// A subset of a directory that can be sent independently of the rest.
 pub struct Delta {
-    /// The names of the replica that belong to the subset.
+    /// The paths in this subset that the target already has, according to the replica.
     pub old: BTreeSet<Vec<u8>>,
     /// The current entries of these names, and all new entries.
     pub tree: Tree,
@@ -33,7 +33,8 @@ pub fn scan(
     memory: u64,
     check_cancelled: CancelCheck,
 ) -> Result<Delta, Error> {
-    // The kernel's trace can report writes that the time stamps of a tracked file do not show.
+    // A traced file always counts as changed, because the kernel's trace can report writes that its
+    // timestamps do not show.
     let changed = stamps::changed(dir, &Vec::from_iter(replica.iter()), |file, entry| {
         file.is_unchanged(entry) && file.tracked.is_none()
     });
@@ -111,8 +112,8 @@ pub fn is_older(tree: &Tree, barrier: Time) -> bool {
         .all(|entry| entry.stamp.changed.nanos != 0 && entry.stamp.changed <= barrier)
 }
 
-/// Fails if the directory has changed since [`scan`]. `rest` is the replica without the delta. A new or
-/// removed name shows up in the stamp of its directory.
+/// Fails if the directory has changed since [`scan`]. `tree` has the entries that the scan found changed, and
+/// `rest` has all other files. A new or removed name shows up in the timestamps of its directory.
 pub fn check_unchanged(dir: &RootDir, rest: Option<&Replica>, tree: &Tree) -> Result<(), Error> {
     let unchanged = rest
         .into_iter()

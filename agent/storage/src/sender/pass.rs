@@ -32,7 +32,8 @@ use crate::io::scan;
 use crate::io::tracer::Changes;
 use crate::options::Options;
 
-/// Below this number of names, checking all timestamps a second time is faster than [`delta::barrier`].
+/// The min number of paths for which [`delta::barrier`] is used. With fewer paths, checking all timestamps a
+/// second time is faster than waiting for the clock's next tick.
 const MIN_NAMES_FOR_BARRIER: usize = 2000;
 
 /// The statistics of a pass. Sizes are in bytes.
@@ -51,9 +52,9 @@ pub struct PassStats {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// The programs are running, and may write.
+    /// The programs that use the directory are running, and may write.
     Live,
-    /// The programs are stopped, so any change is an error.
+    /// The programs that use the directory are stopped, so any change is an error.
     Stopped,
     /// Like `Stopped`, but the programs are only frozen. [`Session::send_snapshots`] sends the contents of
     /// large files afterwards.
@@ -65,7 +66,8 @@ pub struct Session {
     location: PathBuf,
     options: Options,
     replica: Replica,
-    /// The part of the replica that a frozen pass has split off. [`Session::send_snapshots`] merges it back.
+    /// The replica's changed files, which a pass in [`Mode::Frozen`] has moved out of `replica`.
+    /// [`Session::send_snapshots`] sends their contents and moves them back.
     delta: Replica,
     /// The directories whose contents may be missing from the replica, regardless of their timestamps.
     incomplete: Vec<Vec<u8>>,
@@ -183,8 +185,8 @@ impl Session {
 
     fn send_delta(&mut self, dir: &RootDir, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
         let memory = self.options.memory;
-        // Only a frozen pass may skip the second scan. A move must also detect writes after the scan, because
-        // they would be lost.
+        // A second scan detects writes after the first one. Only a pass in `Mode::Frozen` may skip it. The
+        // last pass of a move needs it, because such writes would be lost.
         let may_scan_once = mode == Mode::Frozen && self.replica.names.len() >= MIN_NAMES_FOR_BARRIER;
         let barrier = may_scan_once.then(delta::barrier).flatten();
         let Delta { old, tree, omitted } =
@@ -196,8 +198,8 @@ impl Session {
             conn,
             progress: &self.progress,
             is_last: true,
-            // A write after the scan shows in the file's timestamp. A write before the scan shows in these
-            // changes.
+            // No write is missed: the kernel's trace has those before the scan, and a later write changes the
+            // file's timestamp.
             changes: &self.tracking.changes(dir),
         };
         let may_snapshot = mode == Mode::Frozen && dir.has_reliable_stamps();
@@ -213,7 +215,8 @@ impl Session {
         })
     }
 
-    /// Sends the contents of the snapshots. Must be called after each pass in [`Mode::Frozen`].
+    /// Sends the contents of the reflink snapshots that the last pass took. Must be called after each pass in
+    /// [`Mode::Frozen`].
     pub fn send_snapshots(&mut self, conn: &Connection) -> Result<(), Error> {
         let transfer = Transfer {
             dir: &RootDir::open(&self.location, "source")?,

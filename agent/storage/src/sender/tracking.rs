@@ -9,7 +9,7 @@ use crate::core::entry::Tree;
 use crate::io::root_dir::RootDir;
 use crate::io::tracer::{Changes, Watch};
 
-/// Smaller files are not traced, because reading them completely takes only milliseconds.
+/// The min size of a traced file. Smaller files take only milliseconds to read completely.
 const MIN_TRACED_BYTES: u64 = 20 << 20;
 /// The max number of traced files per session. All sessions of a process share the kernel's filter.
 const MAX_TRACED_FILES: usize = 120;
@@ -45,7 +45,7 @@ impl WriteTracker {
         );
     }
 
-    /// Returns and resets the changes. The caller must then sync the file system.
+    /// Returns the blocks that were written since the last call. The caller must then sync the file system.
     pub fn take_changes(&mut self, dir: &RootDir) -> Changes {
         if let Err(error) = self.update_watch(dir) {
             tracing::info!(error = %chain(&error), "the kernel's tracer cannot be used, so a copy reads each changed file completely");
@@ -57,8 +57,8 @@ impl WriteTracker {
             .unwrap_or_default()
     }
 
-    /// Returns the changes without resetting them, for a pass that does not sync. The pages stay dirty, so
-    /// the next pass has to read them again.
+    /// Like [`Self::take_changes`], but keeps the record of written blocks. This is for a pass that does not
+    /// sync: the pages stay dirty, so the next pass has to read them again.
     pub fn changes(&self, dir: &RootDir) -> Changes {
         self.watch
             .as_ref()

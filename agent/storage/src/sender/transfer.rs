@@ -22,16 +22,16 @@ use crate::io::root_dir::{RootDir, none_if_changed};
 use crate::io::tracer::{Changes, now};
 use crate::io::{attributes, threads};
 
-/// Smaller files are read directly, which is faster than taking a snapshot.
+/// The min size of a file for a reflink snapshot. Smaller files are read directly, which is faster.
 const MIN_BYTES_FOR_SNAPSHOT: u64 = 1 << 20;
-/// If fewer bytes than this have changed, they are read directly. That is faster than taking a snapshot,
-/// which first writes the file's dirty pages to disk.
+/// The min number of changed bytes for a reflink snapshot. Smaller changes are read directly. That is faster,
+/// because a snapshot first writes the file's dirty pages to disk.
 const MIN_CHANGED_FOR_SNAPSHOT: u64 = 16 << 20;
-/// The number of snapshots is limited, because each one is an open file.
+/// The max number of reflink snapshots, because each one is an open file.
 const MAX_SNAPSHOTS: usize = 256;
 
-/// A file is read completely again this long after it was first read partially. This repairs anything that
-/// the kernel's trace has missed.
+/// How long passes may read only the traced parts of a file before one reads it completely again. The full
+/// read repairs anything that the kernel's trace has missed.
 const FULL_READ_INTERVAL: Duration = Duration::from_secs(3600);
 /// A file that has grown by more spans than this is read completely, which skips holes faster.
 const MAX_NEW_SPANS: u64 = 1 << 16;
@@ -67,8 +67,8 @@ pub struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Sends the differences, and returns the number of bytes read. Files that were read completely, and
-    /// whose ctime is before `settled_before`, become settled.
+    /// Sends the differences, and returns the number of bytes read. If a file was read completely and its
+    /// ctime is before `settled_before`, later passes skip it until it changes.
     ///
     /// If `snapshots` is given and the file system supports reflinks, large files are added to that list
     /// instead of being read.
@@ -146,13 +146,14 @@ impl Transfer<'_> {
         let size = entry.stamp.size;
         let watched = self.changes.get(&inode.number);
         let was_tracked = file.tracked == Some(inode);
-        // A pass without a sync leaves pages that were dirtied before the watch began. The kernel would not
-        // report writes to these pages.
+        // A last pass cannot start relying on the trace, because it does not sync. Pages that were dirty
+        // before the watch began stay dirty, and the kernel would not report writes to them.
         file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
         let since = file.partly_read_since.take();
         let is_due = !self.is_last && since.is_some_and(|since| now() - since >= FULL_READ_INTERVAL);
         let marks = watched.filter(|_| was_tracked && !is_due).cloned().flatten();
-        // A long write can continue after it has set the file's timestamp.
+        // Distrust the timestamps of a file with traced writes: a long write can continue after it has set
+        // them.
         if was_tracked && marks.as_ref().is_none_or(|marks| !marks.is_empty()) {
             file.synced_stamp = None;
         }
@@ -197,7 +198,7 @@ impl Transfer<'_> {
     fn send_contents(&self, replica: &mut Replica, jobs: &[Job]) -> Result<HashSet<usize>, Error> {
         let replica = Mutex::new(replica);
         let missed = Mutex::new(HashSet::new());
-        // While the program runs, leave half of the CPUs to it.
+        // While the programs that use the directory run, leave half of the CPUs to them.
         let threads = threads::max().div_ceil(if self.is_last { 1 } else { 2 });
         content::read(self.dir, jobs, threads, |job, chunk| {
             self.conn.check()?;

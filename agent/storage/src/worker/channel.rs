@@ -22,7 +22,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// How long threads get to stop after the parent is gone. The limit is needed because a thread can hang on a
 /// dead disk.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Extra bytes for thread stacks and the allocator's unused arenas, which `RLIMIT_DATA` also counts.
+/// Extra bytes that are added to the worker's memory limit. They cover thread stacks and the allocator's
+/// unused arenas, which `RLIMIT_DATA` also counts.
 const RESERVED_MEMORY: u64 = 2 << 30;
 
 /// Receives requests and sends responses.
@@ -121,14 +122,14 @@ async fn serve_on(socket: UnixStream, handler: impl AsyncFnOnce(&mut Channel) ->
 
 pub fn inherited_socket(descriptor: impl AsFd) -> io::Result<UnixStream> {
     let socket = std::os::unix::net::UnixStream::from(descriptor.as_fd().try_clone_to_owned()?);
-    // This fails for a terminal, which must not become non-blocking.
+    // Check that the descriptor is a socket. It may be a terminal, which must not become non-blocking.
     socket.local_addr()?;
     socket.set_nonblocking(true)?;
     UnixStream::from_std(socket)
 }
 
 fn set_limits() -> io::Result<()> {
-    // A core dump would contain data and keys.
+    // Disable core dumps, which would contain data and keys.
     nix::sys::prctl::set_dumpable(false)?;
     let (inherited, _) = getrlimit(Resource::RLIMIT_DATA)?;
     let limit = inherited.min(2 * Options::default().memory + RESERVED_MEMORY);

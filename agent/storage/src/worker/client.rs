@@ -19,7 +19,7 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + 'static> Stream for T {}
 
-/// Starts workers. The function returns the command for a program that calls
+/// Starts worker processes. The wrapped function builds the command to run, which must call
 /// [`serve_transfer`](super::serve_transfer).
 #[derive(Clone, Copy)]
 pub struct Launcher(pub fn() -> Command);

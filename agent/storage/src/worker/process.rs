@@ -43,7 +43,7 @@ impl Process {
         let (responses, requests) = control.into_split();
         let (from_worker, to_worker) = data.into_split();
         let (from_peer, to_peer) = tokio::io::split(stream);
-        // The directions are independent, so that a failed write does not discard the peer's last message.
+        // Each direction has its own task, so that a failed write does not discard the peer's last message.
         let mut relays = JoinSet::new();
         relays.spawn(relay(from_worker, to_peer));
         relays.spawn(relay(from_peer, to_worker));
@@ -115,7 +115,7 @@ async fn relay(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite +
         }
         Ok(())
     };
-    // The worker reports the closed connection to users.
+    // The error is only logged, because the worker itself reports the closed connection to users.
     if let Err(error) = copy.await.and(writer.shutdown().await) {
         tracing::debug!(error = %chain(&error), "the connection of a volume worker failed");
     }

@@ -26,8 +26,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub enum Work {
     /// Checks whether the repository exists.
     Exists,
-    /// Opens the repository. Returns the master key, and whether files may be removed. With a password, a
-    /// missing repository is created.
+    /// Opens the repository. Returns the master key, and whether the storage allows removing files. With a
+    /// password, a missing repository is created.
     Connect { password: Option<String> },
     /// Adds a password to the repository.
     AddPassword { password: String },
@@ -37,7 +37,8 @@ pub enum Work {
     Save { backup: Backup, dirs: Vec<VolumeDir> },
     /// Restores a backup into the directories.
     Fetch { id: String, dirs: Vec<VolumeDir> },
-    /// Removes old backups. Returns their number, or `None` if the key may not remove files.
+    /// Removes old backups. Returns their number, or `None` if the storage credentials do not allow removing
+    /// files.
     Prune {
         swarm: String,
         now: i64,
@@ -45,7 +46,7 @@ pub enum Work {
     },
 }
 
-/// The only line of the worker's input. The worker exits when its input ends.
+/// The request for a backup worker, sent as the only line of its input. The worker exits when its input ends.
 #[derive(Serialize, Deserialize)]
 pub struct WorkRequest {
     /// An encoded [`RepositoryAssignment`].

@@ -83,7 +83,8 @@ async fn restore(
     }
 }
 
-/// This marker is created in the first volume's work directory just before the first rename.
+/// The path of the file that shows that the swap has begun. It is created in the first volume's work
+/// directory just before the first rename.
 fn swap_marker(paths: &VolumePaths) -> PathBuf {
     paths.work.join("swapping")
 }

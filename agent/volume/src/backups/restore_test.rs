@@ -220,7 +220,8 @@ fn test_mount(mount: Mount, dirs: &[VolumeDir]) -> Result<Option<Mount>, VolumeE
             ..empty
         }));
     }
-    // A socket can be used through a read-only mount.
+    // A read-only mount is not enough for directories with sockets, because a socket can still be used
+    // through it.
     let may_have_sockets = ["/run", "/var/run"]
         .iter()
         .any(|run| Path::new(&source).starts_with(run) || Path::new(run).starts_with(&source));

@@ -154,7 +154,7 @@ impl S3 {
     fn send_with_retry(&self, request: &Request) -> Result<(StatusCode, Bytes), String> {
         let is_transient =
             |status: &StatusCode| status.is_server_error() || [408, 429].contains(&status.as_u16());
-        // `Err` triggers a retry. It holds the result, which is returned if this was the last attempt.
+        // `Err` triggers a retry. It wraps the attempt's result, which is returned after the last attempt.
         let attempt = || match self.runtime.block_on(self.send(request)) {
             Ok(response) if !is_transient(&response.0) => Ok(response),
             failure => Err(failure),
@@ -166,7 +166,8 @@ impl S3 {
     async fn send(&self, request: &Request<'_>) -> Result<(StatusCode, Bytes), String> {
         let credentials = self.credentials.get().await?;
         let mut headers = Vec::new();
-        // The signature covers the body through this header. Buckets with Object Lock also require it.
+        // The signature covers `content-md5`, and thereby the body. Buckets with Object Lock also require
+        // this header.
         if request.method == Method::Put {
             headers.push(("content-md5", BASE64_STANDARD.encode(Md5::digest(&request.body))));
         }
@@ -216,7 +217,8 @@ impl S3 {
         format!("cannot reach {}: {reason}{hint}", self.config.endpoint)
     }
 
-    /// Only the error's code and message are shown, because some servers also quote the request.
+    /// Builds the message for a failed request. It shows only the error's code and message, because some
+    /// servers also quote the request.
     fn error_message(&self, action: &str, status: StatusCode, body: &[u8]) -> String {
         let error = ErrorResponse::parse(body);
         let code = error.code.as_deref().unwrap_or(status.as_str());
@@ -239,7 +241,7 @@ impl S3 {
         format!("cannot {action} in {}: {reason} ({code})", self.config.location)
     }
 
-    /// Deletes an object. Returns `None` if the key has no permission to delete.
+    /// Deletes an object. Returns `None` if the access key has no permission to delete.
     fn delete(&self, name: &str) -> Result<Option<()>, String> {
         match self.send_with_retry(&self.request(Method::Delete, name))? {
             (status, _) if status.is_success() || status == StatusCode::NOT_FOUND => Ok(Some(())),

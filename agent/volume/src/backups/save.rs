@@ -1,6 +1,6 @@
-//! Makes one backup. Runs the dumps, copies the volumes into scratch directories, and freezes the containers
-//! for the last pass of that copy. Then stores the copy in the repository, while the containers run again.
-//! Decides how long the freeze may take.
+//! Makes one backup. Runs the tasks' dump commands (`skep.volume.before`), copies the volumes into scratch
+//! directories, and freezes the containers for the last pass of that copy. Then stores the copy in the
+//! repository, while the containers run again. Decides how long the freeze may take.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,13 +24,13 @@ use crate::local::paths::transfer_path;
 use crate::local::verify::{record_backup, verify};
 use crate::process::TRANSFER;
 
-/// The default of the label `skep.volume.pause`.
+/// How long a backup may freeze the containers, unless the label `skep.volume.pause` is set.
 const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(10);
-/// The lower bound for a freeze limit that is derived from a health check.
+/// A container's health check can shorten the allowed freeze, but not below this time.
 const MIN_PAUSE_LIMIT: Duration = Duration::from_secs(1);
 const DUMP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// The copy is retried if a process that is not frozen writes during the last pass, such as a task that has
-/// just started.
+/// Max attempts to copy the volumes. An attempt fails if a process that is not frozen writes during the last
+/// pass, such as a task that has just started.
 const MAX_COPY_ATTEMPTS: usize = 3;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -190,7 +190,7 @@ async fn copy(
         let mut senders = try_join_all(starts).await?;
         let passes: Vec<_> = senders.iter_mut().map(Sender::catch_up).collect();
         ensure_complete(&try_join_all(passes).await?)?;
-        // A small volume may have changed while a large one was copied.
+        // Run one more pass, because a small volume may have changed while a large one was copied.
         if senders.len() > 1 {
             let passes: Vec<_> = senders.iter_mut().map(Sender::pass).collect();
             try_join_all(passes).await?;
@@ -255,8 +255,8 @@ async fn last_pass(
     }
 }
 
-/// The longest freeze that cannot make a container unhealthy. Each check fails while the container is frozen.
-/// Docker's defaults are 30 s and 3 retries.
+/// Returns the longest freeze that cannot make a container unhealthy. Each health check fails while the
+/// container is frozen. Docker's defaults are an interval of 30 s and 3 retries.
 fn max_safe_freeze(check: &HealthConfig) -> Option<Duration> {
     let is_on = check.test.as_ref()?.first().is_some_and(|kind| kind != "NONE");
     let positive = |value: Option<i64>| {

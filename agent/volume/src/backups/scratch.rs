@@ -102,8 +102,8 @@ impl Scratch {
         })
         .on_file("write", &self.manifest)?;
         let make = |((volume, _), paths): (&(String, PathBuf), VolumePaths)| {
-            // Parents get the default mode. Only root may enter the directories that `create_dir_all`
-            // creates.
+            // `fs::create_dir_all` gives the parents the default mode. `disk::create_dir_all` creates
+            // directories that only root may enter.
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;

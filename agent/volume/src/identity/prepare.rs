@@ -1,6 +1,6 @@
-//! Ensures that a task's volumes hold the data that the managers expect, before the task's container is
-//! created and before it starts. Also decides when a task must wait for a restore. The task reconciler calls
-//! both.
+//! Ensures that a task's volumes hold the data that the managers expect. The task reconciler checks this
+//! before it creates the task's container, and again before it starts it. Also decides when a task must wait
+//! for a restore.
 //!
 //! Nothing is deleted: other data under a volume's name is retained. The work may be cancelled at any step,
 //! because its task is gone or the agent stops. The marker is written last, so the next attempt starts over.
@@ -174,7 +174,8 @@ impl Preparer {
             Step::Use | Step::Create => Ok(()),
             Step::Wait(reason) => Err(VolumeError::permanent(reason)),
             Step::Mark => match mark(&self.store, assignment.expected.clone()).await {
-                // The data is correct. A full disk or a read-only parent directory must not block its task.
+                // The data is correct, and only its marker could not be written. A full disk or a read-only
+                // parent directory must not block the task.
                 Err(error)
                     if [VolumeSource::Adopt, VolumeSource::Existing].contains(&assignment.source())
                         && !error.is_transient =>

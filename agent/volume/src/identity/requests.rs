@@ -19,12 +19,12 @@ pub struct VolumeDescription {
     pub swarm: String,
     /// The host name of the node that has or had the data.
     pub node: String,
-    /// The names of the volumes that a choice applies to.
+    /// The names of all volumes that the user's choice applies to.
     pub together: Vec<String>,
     /// Why the volume's tasks wait.
     pub problem: Option<String>,
     pub candidates: Vec<String>,
-    /// The recorded backup, unless the repository may have a newer one.
+    /// The newest backup that the managers have recorded. `None` if the repository may have a newer one.
     pub backup: Option<BackupRef>,
 }
 

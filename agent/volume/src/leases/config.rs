@@ -1,6 +1,6 @@
-//! The files that the agent and the watchdog share. The agent writes the config, and the watchdog writes the
-//! epochs that it has armed. Both files survive a reboot. A watchdog exits when it reads the config of a
-//! newer agent.
+//! The files that the agent and the watchdog share. The agent writes the config. The watchdog writes which
+//! epoch of each lease it enforces (has *armed*). Both files survive a reboot. A watchdog exits when it reads
+//! the config of a newer agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
@@ -34,7 +34,7 @@ impl WatchdogConfig {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LeaseConfig {
     pub assignment: LeaseAssignment,
-    /// The tasks that may write to these directories need the lease.
+    /// The directories of the lease's volumes. A task that may write to them needs the lease.
     pub dirs: Vec<PathBuf>,
 }
 

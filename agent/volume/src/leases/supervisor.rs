@@ -55,7 +55,8 @@ async fn configure(
         let current = desired.borrow_and_update().clone();
         log_once(&mut last_error, host.update(&current, &mut config).await.err());
         has_leases.send_replace(!config.leases.is_empty());
-        // A new lease waits until its volumes exist.
+        // Keep polling while this node holds a lease, because a new lease enters the config only once its
+        // volumes exist.
         let may_be_waiting = current
             .assignments
             .leases

@@ -219,7 +219,8 @@ impl<H: Host> Watchdog<'_, H> {
                 .write_state(state)
                 .unwrap_or_else(|error| log_error(&error.into()))
         };
-        // The next watchdog must know of each container that may be frozen.
+        // Save the state before freezing, so that the next watchdog knows of each container that may be
+        // frozen.
         if !frozen.is_subset(&state.frozen) {
             save_state(&WatchdogState {
                 frozen: &frozen | &state.frozen,

@@ -26,7 +26,7 @@ use crate::error::VolumeError;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The file with the votes.
+/// The file in which this witness stores its failover votes.
 pub struct VoteFile(PathBuf);
 
 impl VoteFile {

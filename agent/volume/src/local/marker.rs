@@ -1,8 +1,8 @@
 //! Reads and writes markers. A marker is a file beside a volume's data that records the volume's id and
 //! generation. Every function here blocks.
 //!
-//! A Docker volume has its marker beside `_data`, so Docker removes both together. A labelled directory has
-//! it in its parent.
+//! The marker of a Docker volume is beside `_data`, so Docker removes both together. The marker of a host
+//! directory that a service label declares as a volume (a *labelled directory*) is in its parent.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -18,8 +18,8 @@ use skep_model::VolumeMarker;
 use skep_orchestrator::root_ca::digest;
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
 
-/// The directory in Docker's data root that lists the labelled directories with a marker. It outlives the
-/// node's membership.
+/// The name of the directory, in Docker's data root, that lists the host directories that have a marker. It
+/// stays when the node leaves its swarm.
 const DIR_INDEX: &str = "skep-folders";
 const MAX_MARKER_SIZE: u64 = 16 << 10;
 

@@ -1,7 +1,7 @@
 //! Detects paths through which someone could redirect a move to other files of the host. Every function here
 //! blocks.
 //!
-//! A move renames and removes files next to a labelled directory by their paths, as root. Anyone who can
+//! A move renames and removes files next to the moved host directory by their paths, as root. Anyone who can
 //! write to a parent of that directory could replace a path component with a symbolic link. The source could
 //! also send a symbolic link where a task mounts a part of the directory.
 
@@ -15,7 +15,7 @@ use skep_common::{FileContext, FileError, if_found};
 pub fn find_writable_parent(dir: &Path) -> Result<Option<&Path>, FileError> {
     for parent in dir.ancestors().skip(1) {
         let found = if_found(fs::symlink_metadata(parent)).on_file("look at", parent)?;
-        // An ACL that lets somebody write also sets the group's bit.
+        // ACLs need no separate check: one that lets somebody write also sets the group's write bit.
         if found.is_some_and(|found| found.uid() != 0 || found.mode() & 0o022 != 0) {
             return Ok(Some(parent));
         }

@@ -66,12 +66,12 @@ impl VolumePaths {
         self.work.join("data")
     }
 
-    /// This file exists once all volumes of the move have been received.
+    /// The path of the file that shows that all volumes of the move have been received.
     pub fn complete_marker(&self) -> PathBuf {
         self.work.join("complete")
     }
 
-    /// This file exists if the move has created the Docker volume.
+    /// The path of the file that shows that the move has created the Docker volume.
     pub fn created_marker(&self) -> PathBuf {
         self.work.join("created")
     }
@@ -82,7 +82,8 @@ impl VolumePaths {
     }
 }
 
-/// Unlike `Path::exists`, this returns I/O errors instead of treating them as a missing file.
+/// Whether the path exists. Unlike `Path::exists`, this returns I/O errors instead of treating them as a
+/// missing file.
 pub fn exists(path: &Path) -> Result<bool, FileError> {
     Ok(if_found(fs::symlink_metadata(path))
         .on_file("look for", path)?
@@ -128,8 +129,8 @@ pub fn transfer_path(volume: &str, dir: &Path) -> Result<PathBuf, FileError> {
     }
 }
 
-/// Returns the reason why a labelled directory must not be moved or replaced, as a phrase to append to its
-/// path. `reserved` lists the directories of Docker and Skep.
+/// Returns the reason why a host directory must not be moved or replaced, as a phrase to append to its path.
+/// `reserved` lists the directories of Docker and Skep.
 pub fn failed_path_precondition(dir: &Path, reserved: &[&Path]) -> Result<Option<String>, FileError> {
     let existing = nearest_existing(dir);
     let real = if_found(fs::canonicalize(existing)).on_file("resolve", existing)?;

@@ -232,8 +232,8 @@ impl Store {
             .unwrap_or_default();
         let paths = VolumePaths::new(live, &assignment.id, number);
         in_place(|| {
-            // Parents get the default mode. Only root may enter the directories that `disk::create_dir_all`
-            // creates.
+            // `fs::create_dir_all` gives the parents the default mode. `disk::create_dir_all` creates
+            // directories that only root may enter.
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
@@ -314,8 +314,8 @@ impl Store {
         volume: &str,
         paths: &VolumePaths,
     ) -> Result<(), VolumeError> {
-        // The copy is kept, because a task may have written to it if the managers were restored from an old
-        // backup.
+        // An installed copy is retained, not deleted. If the managers were restored from an old backup, a
+        // task may already have written to it.
         if in_place(|| paths.is_installed())? {
             self.ensure_unused(volume, &paths.live).await?;
             self.retain_as(
@@ -375,8 +375,8 @@ impl Store {
         }
     }
 
-    /// Removes an empty Docker volume. The volume stays while the containers of old tasks refer to it,
-    /// because they hold the logs.
+    /// Removes a Docker volume if it is empty and unused. Containers of old tasks may still refer to it. They
+    /// are not removed for this, because they hold the logs.
     async fn remove_if_empty(&self, volume: &str) -> Result<(), VolumeError> {
         let Some(found) = self.find(volume).await?.filter(|_| !is_dir(volume)) else {
             return Ok(());
@@ -428,8 +428,8 @@ fn ensure_no_symlink_mounts(
     Ok(())
 }
 
-/// Docker expects the directory of each of its volumes to exist. A labelled directory is not recreated, so
-/// that a task cannot start on it.
+/// Recreates the data directory of a Docker volume, because Docker expects it to exist. A host directory is
+/// not recreated, so that a task cannot start on it.
 fn recreate_volume_dir(volume: &str, live: &Path) -> Result<(), VolumeError> {
     if !is_dir(volume) {
         in_place(|| fs::create_dir_all(live)).on_file("create", live)?;

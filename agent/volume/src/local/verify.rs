@@ -22,7 +22,7 @@ pub async fn inspect(store: &Store, name: &str) -> Result<Result<DiskState, File
     };
     let name = name.to_string();
     let read = move || {
-        // A bind mount may name a file.
+        // A bind mount of a single file also counts as external.
         if !found.is_local || found.live.is_file() {
             return Ok(DiskState {
                 is_external: true,

@@ -17,8 +17,8 @@ pub const MAX_DISCONNECTS: usize = 10;
 /// The interval between passes until the leader stops the tasks. The leader may delay that, for example until
 /// a running job ends.
 pub const PASS_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the target may take to confirm the last pass to the managers. If the target restarted at that
-/// moment, the last pass must be repeated.
+/// How long the source waits for the target to confirm the last pass to the managers. Without a confirmation,
+/// for example because the target restarted, the last pass must be repeated.
 pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often progress is reported. Each report is an entry in the Raft log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

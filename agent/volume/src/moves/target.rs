@@ -71,7 +71,7 @@ async fn receive_and_install(
             receive_all(host, connections, volumes.len()).await?;
         }
     }
-    // The source may learn of this phase before the target does.
+    // Wait for the `Sending` phase, because the source may learn of it, and finish, before the target does.
     until(assignment, |assignment| assignment.phase() == MovePhase::Sending).await;
     with_retries(|| host.install()).await?;
     status.send_modify(|status| status.is_complete = true);
@@ -94,8 +94,8 @@ async fn with_retries<T, F: Future<Output = Result<T, VolumeError>>>(
 
 type Sessions<'a> = Vec<Option<BoxFuture<'a, Result<(), VolumeError>>>>;
 
-/// Ends when the newest connection for each volume has delivered a last pass. A new connection replaces the
-/// volume's old connection.
+/// Receives all volumes, and returns once each has had its last pass. A new connection for a volume replaces
+/// its old connection.
 async fn receive_all<T: Target>(
     host: &T,
     mut connections: mpsc::Receiver<(usize, T::Connection)>,

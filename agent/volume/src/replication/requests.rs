@@ -28,7 +28,7 @@ pub enum Request {
     /// Starts the confirmed failovers, and returns the ids of their moves.
     StartFailover(Vec<FailoverProposal>),
     /// Returns a [`NearestRecoveryPoint`] if the standby has a recovery point at or before `at`, and no
-    /// backup can be closer.
+    /// backup can be closer to `at`.
     Nearest {
         node_id: String,
         volume: String,
@@ -57,7 +57,7 @@ pub struct ReplicationRow {
     /// The standby node's last report. The times are in nanoseconds since 1970.
     pub held: ReplicationStatus,
     pub is_relayed: bool,
-    /// The delay before an automatic failover, in seconds. `None` until the lease is armed.
+    /// The delay before an automatic failover, in seconds. `None` until the source node enforces its lease.
     pub failover_s: Option<i64>,
     /// Why there is no standby, or why it does not advance.
     pub trouble: Option<String>,
@@ -75,8 +75,8 @@ pub struct FailoverProposal {
 
 #[derive(Serialize, Deserialize)]
 pub struct NearestRecoveryPoint {
-    /// The standby node uses its last recovery point at or before this one. It may have recovery points that
-    /// the managers do not know yet.
+    /// The time to restore to. The standby node uses its last recovery point at or before this time, which
+    /// the managers may not know yet.
     pub recovery_point: RecoveryPoint,
     /// The newest matching recovery point that the managers know of.
     pub known_at: Timestamp,
@@ -233,7 +233,8 @@ fn propose(
         }
         _ => {}
     }
-    // A task that has ended may not be restarted, for example with the restart policy `none`.
+    // Some services will not start again after the failover, such as one whose task has ended and whose
+    // restart policy is `none`.
     let will_start = |name: &str| {
         state
             .tasks
@@ -263,7 +264,8 @@ fn propose(
     Ok(groups.into_iter().map(proposed).collect())
 }
 
-/// Checks the proposal again, because the user may have taken a while to confirm it.
+/// Checks a failover proposal again and returns its move. The user may have taken a while to confirm the
+/// proposal.
 fn confirm_failover(state: &ClusterState, confirmed: &FailoverProposal) -> anyhow::Result<VolumeMove> {
     let planned =
         failover::propose(state, &confirmed.from_id, &confirmed.volumes).map_err(|reason| anyhow!(reason))?;

@@ -40,7 +40,7 @@ pub struct Session {
     live: Vec<PathBuf>,
     /// The identities of the data that the replicator has opened.
     markers: Vec<VolumeMarker>,
-    /// The duration of the freeze for the standby node's newest recovery point.
+    /// How long the containers were frozen for the standby node's newest recovery point, in milliseconds.
     pause_ms: u32,
 }
 

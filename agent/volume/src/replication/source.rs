@@ -1,7 +1,8 @@
 //! Decides when the source of a replication runs a round, and when it reconnects. It never gives up.
 //!
-//! Each connection begins by reading all data on both nodes, and a skipped round freezes the task without any
-//! benefit. Both are costly, so both are retried with a growing backoff.
+//! Reconnecting is costly, because each connection begins by reading all data on both nodes. A round that
+//! creates no recovery point is costly too, because it freezes the task for nothing. So both are retried with
+//! a growing backoff.
 
 use std::time::Duration;
 
@@ -13,10 +14,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::error::{VolumeError, until};
 
-/// The initial and the maximum delay before reconnecting, after a transient and after a permanent error.
+/// The initial and the maximum delay before reconnecting. `TRANSIENT_BACKOFF` applies after a transient
+/// error, and `PERMANENT_BACKOFF` after a permanent one.
 const TRANSIENT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 const PERMANENT_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
-/// The maximum backoff after repeatedly skipped rounds, in replication intervals.
+/// The maximum backoff after several rounds without a recovery point, as a multiple of the replication
+/// interval.
 const MAX_BACKOFF_INTERVALS: u32 = 10;
 
 pub enum RoundOutcome {

@@ -98,7 +98,8 @@ async fn serve(
     let (location, options) = standby_store.prepare(&handshake, before, generation).await?;
     let stream = connection.accept().await?;
     match handshake.recovery_point {
-        // The error is transient here: the source receives it, and the standby itself is fine.
+        // Mark the error as transient, so that it is not reported. The source receives it, and the standby
+        // itself is fine.
         Some(at) => TRANSFER
             .send_back(stream, location, number, at, options)
             .await

@@ -132,7 +132,8 @@ impl StandbyStore {
         Ok(TRANSFER.unpack(dir.join("copy"), i64::MAX, dirs, options).await?)
     }
 
-    /// Removes the standbys that the managers have `dropped`, and old unassigned ones of this `generation`.
+    /// Removes the standbys that the managers have `dropped`. Also removes unassigned standbys that have long
+    /// been unchanged, if they belong to the swarm's current `generation`.
     pub async fn sweep(
         &self,
         is_assigned: impl Fn(&str) -> bool,
@@ -171,7 +172,8 @@ fn write_generation(dir: &Path, generation: u64) -> Result<(), FileError> {
 /// Whether an unassigned standby may be removed. Managers that were restored from a backup have another
 /// generation. They may have forgotten the last standby of a dead node, so such a standby is kept.
 fn is_abandoned(dir: &Path, generation: u64) -> bool {
-    // Each round replaces a file in `copy/`.
+    // The modification time of `copy/` shows the last replication round, because each round replaces a file
+    // in it.
     match if_found(fs::metadata(dir.join("copy")).and_then(|found| found.modified())) {
         // A removal was interrupted.
         Ok(None) => true,

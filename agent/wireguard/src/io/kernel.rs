@@ -20,7 +20,8 @@ const TEST_DEVICE: &str = "skep-wg-try";
 /// Whether the kernel has WireGuard.
 ///
 /// # Errors
-/// Fails if the test device cannot be created or removed for any other reason.
+/// Fails if the test device cannot be created or removed, unless the reason is that the kernel lacks
+/// WireGuard.
 pub fn is_supported() -> io::Result<bool> {
     let name = parse_name(TEST_DEVICE)?;
     match DeviceUpdate::new().apply(&name, Backend::Kernel) {
@@ -52,8 +53,9 @@ pub fn get(name: &str) -> io::Result<DeviceStatus> {
     })
 }
 
-/// Applies a change to the device. If the device vanishes meanwhile, wireguard-control recreates it. The new
-/// device would send its packets from this namespace, so it is removed again.
+/// Applies a change to the device. If the device is removed during the call, the crate wireguard-control
+/// recreates it. This function then removes the new device, because it would send its packets from the
+/// caller's network namespace.
 ///
 /// # Errors
 /// Fails like [`get`], or if the kernel rejects the change.

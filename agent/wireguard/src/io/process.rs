@@ -21,7 +21,7 @@ use skep_common::{chain, default_if_not_found};
 
 use super::tun::Tun;
 
-/// The size of the socket's send buffer and of its receive buffer, in bytes.
+/// The size of the UDP socket's send buffer and of its receive buffer, in bytes.
 const SOCKET_BUFFER_SIZE: usize = 4 << 20;
 /// The UID and GID of `nobody` on every distribution. The process needs no privileges once its files are
 /// open.
@@ -99,8 +99,8 @@ fn drop_privileges() -> nix::Result<()> {
         setresgid(group, group, group)?;
         setresuid(user, user, user)?;
     }
-    // A core dump would contain the node's keys. This call comes last, because the kernel resets the flag
-    // when the user changes.
+    // Disable core dumps, because they would contain the node's keys. This call comes last, because the
+    // kernel resets the dumpable flag when the user changes.
     set_dumpable(false)
 }
 

@@ -20,9 +20,9 @@ pub struct Limits {
     pub max_total: usize,
     /// The maximum number of entries per client.
     pub max_per_client: usize,
-    /// An entry younger than this is evicted only for a client that has fewer entries. Other new entries are
-    /// rejected. Without this grace period, a client that sends queries faster than they are answered would
-    /// evict each of them before its response arrives.
+    /// How long a new entry is protected. During this time, it is evicted only for a client that has fewer
+    /// entries; other newcomers are rejected instead. Otherwise a client that sends queries too fast would
+    /// evict its own queries before they are answered.
     pub grace: Duration,
 }
 
@@ -78,7 +78,8 @@ impl<T> Table<T> {
         (self.last_id, victim.and_then(|id| self.remove(id)))
     }
 
-    /// Returns the entry to evict, if the entry just inserted for `newcomer` exceeds a limit.
+    /// Returns the entry to evict, if a limit is exceeded. `newcomer` is the client whose entry was just
+    /// inserted.
     fn choose_victim(&self, newcomer: Source, now: Duration) -> Option<u64> {
         let is_over_share = self.clients.get(newcomer) > self.limits.max_per_client;
         if !is_over_share && self.entries.len() <= self.limits.max_total {

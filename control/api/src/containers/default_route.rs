@@ -1,7 +1,7 @@
-//! Keeps a plain container's default route and ports on a node-local network, as in Swarm. Docker assigns
-//! both to the first network, by name, that has a gateway, so the container's overlay endpoints must have
-//! none. A driver option requests this. Docker stores it with the container, and passes it to Skep's driver
-//! at every start.
+//! Keeps a standalone container's default route and published ports on its node-local network, as in Swarm.
+//! Docker puts both on the first network, sorted by name, that has a gateway. So the container's overlay
+//! endpoints must have no gateway, which this file requests with a driver option. Docker stores the option
+//! with the container, and passes it to Skep's driver at every start.
 
 use hyper::StatusCode;
 use serde_json::{Map, Value};
@@ -11,7 +11,7 @@ use crate::Api;
 use crate::daemon::ApiError;
 use crate::overlays::known_networks;
 
-/// Whether one of the networks has a gateway and is not an overlay. `endpoints` is keyed by network name or
+/// Whether the container has a non-overlay network with a gateway. `endpoints` is keyed by network name or
 /// id.
 pub async fn has_local_gateway(api: &Api, mode: Option<&str>, endpoints: &Value) -> Result<bool, ApiError> {
     let local_networks = known_networks(api.daemon.as_ref());
@@ -46,7 +46,7 @@ pub fn omit_gateway(endpoint: &mut Value) {
     }
 }
 
-/// Removes the option from a response, so that tools do not copy it to new containers.
+/// Removes the no-gateway driver option from a response, so that tools do not copy it to new containers.
 pub fn hide_option(container: &mut Value) {
     let endpoints = container
         .pointer_mut("/NetworkSettings/Networks")

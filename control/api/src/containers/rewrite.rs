@@ -17,7 +17,7 @@ use crate::response::{ApiResult, json as json_response};
 pub(super) async fn list(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
     let local_networks = known_networks(api.daemon.as_ref());
     if query.has("filters") && !local_networks.is_empty() {
-        // The Engine validates the keys.
+        // Accept any filter key here, because the Engine validates the keys.
         if let Ok(mut requested) = Filters::parse_any(query.get("filters")) {
             requested.map_values("network", |network| local_networks.engine_id(network));
             let mut query = query.clone();

@@ -47,7 +47,7 @@ pub async fn list_filtered(api: &Api, mut call: ApiRequest, query: &Query) -> Ap
     json(StatusCode::OK, &containers)
 }
 
-/// Returns `None` if the filter is absent or invalid.
+/// Parses the value of the `is-task` filter. Returns `None` if the filter is absent or invalid.
 fn parse_is_task(values: &[String]) -> Option<bool> {
     match values {
         [value] if matches!(value.as_str(), "true" | "1") => Some(true),

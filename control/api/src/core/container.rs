@@ -19,7 +19,7 @@ pub struct EndpointRequest {
     /// The network's name or id, as the client wrote it.
     pub network: String,
     pub aliases: Vec<String>,
-    /// Maps each alias of `--link NAME:ALIAS` to its name.
+    /// The container's links (`--link NAME:ALIAS`), as a map from ALIAS to NAME.
     pub links: BTreeMap<String, String>,
     /// The static addresses that the client requested.
     pub addresses: Addresses,
@@ -43,8 +43,8 @@ pub fn is_predefined(network: &str) -> bool {
         || network.starts_with("container:")
 }
 
-/// Renames the fields that this module reads to their spelling in Docker's API reference. Go matches field
-/// names case-insensitively.
+/// Normalizes the letter case of the fields that this module reads from a create body. Docker accepts any
+/// case, because Go matches field names case-insensitively.
 pub fn normalize_create_keys(body: &mut Value) {
     normalize_keys(
         Some(body),
@@ -98,8 +98,8 @@ fn is_endpoint(value: &Value) -> bool {
     is_object_or_absent(value) && is_object_or_absent(&value["IPAMConfig"])
 }
 
-/// Whether the fields that Skep reads and writes in a create body have the API's types. Skep would overwrite
-/// a field of another type.
+/// Checks the JSON types of the fields that Skep reads or writes in a create body. Without this check, Skep
+/// would overwrite a field that has the wrong type.
 pub fn is_create_body(body: &Value) -> bool {
     let networking = &body["NetworkingConfig"];
     let endpoints = &networking["EndpointsConfig"];
@@ -143,7 +143,8 @@ pub fn endpoint_requests(body: &Value) -> Vec<EndpointRequest> {
     requests
 }
 
-/// The label `skep.network.sources` in a create body, or in `Config` of an inspected container.
+/// Returns the label `skep.network.sources`. `config` is a create body, or `Config` of an inspected
+/// container.
 pub fn sources(config: &Value) -> Option<String> {
     config["Labels"][routed_sources::LABEL]
         .as_str()
@@ -165,8 +166,8 @@ pub fn parse_endpoint_request(network: &str, endpoint: &Value) -> EndpointReques
     }
 }
 
-/// Parses `NAME:ALIAS`, and `/NAME:/CONTAINER/ALIAS`, which tools copy from `docker inspect`. A link without
-/// an alias adds no name.
+/// Parses a container's links. A link is `NAME:ALIAS`, or `/NAME:/CONTAINER/ALIAS` if a tool copied it from
+/// `docker inspect`. A link without an alias is ignored.
 fn links(list: &Value) -> BTreeMap<String, String> {
     let parse = |link: &Value| {
         let (name, alias) = link.as_str()?.split_once(':')?;
@@ -186,8 +187,8 @@ pub fn names(name: &str, config: &Value) -> Vec<String> {
     names
 }
 
-/// Writes the attachments into a create body: the Engine's ids and names of the local networks, and static
-/// addresses.
+/// Rewrites a create body to use the attachments. Each requested overlay is replaced by its local Docker
+/// network, with the assigned addresses as static addresses.
 pub fn write_attachments(body: &mut Value, attachments: &[NewAttachment]) {
     for attachment in attachments {
         let host = member_object(body, "HostConfig");

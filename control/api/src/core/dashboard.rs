@@ -53,7 +53,7 @@ pub struct RuntimeStatus {
     /// The swarm's health, as `GET /skep/status` reports it.
     pub health: String,
     pub findings: Vec<Finding>,
-    /// The name of the active node of each floating IP.
+    /// For each floating IP, the name of the node that currently holds it.
     pub active_nodes: BTreeMap<String, String>,
 }
 
@@ -243,8 +243,8 @@ fn rule_hosts(rule: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns all tasks that have not ended, and the newest ended task of each slot. Tasks that never had a slot
-/// are left out.
+/// Returns the tasks that the dashboard shows: all that have not ended, and the newest ended task of each
+/// slot.
 fn visible_tasks(state: &ClusterState) -> Vec<&Arc<Task>> {
     let mut live = Vec::new();
     let mut ended: BTreeMap<(&str, SlotKey), &Arc<Task>> = BTreeMap::new();
@@ -313,7 +313,7 @@ fn to_millis(at: Timestamp) -> i64 {
     at / 1_000_000
 }
 
-/// Encodes the first event of a stream, with the full snapshot. `local_name` is the name of the serving node.
+/// Encodes the first event of a stream, with the full snapshot. `local_name` is the name of this node.
 pub fn full_event(snapshot: &Snapshot, at: Timestamp, local_name: &str, can_change: bool) -> String {
     let head = json!({"at": to_millis(at), "self": local_name, "can_change": can_change}).to_string();
     let mut text = head.trim_end_matches('}').to_string();

@@ -9,15 +9,16 @@ use serde_json::{Map, Value, json};
 use super::json::with_member;
 use super::version::ApiVersion;
 
-/// Since this version, network names are unique, and a MAC address belongs to an endpoint.
+/// The first API version in which network names are unique, and a MAC address belongs to an endpoint.
 pub const UNIQUE_NETWORK_NAMES: ApiVersion = ApiVersion::v1(44);
-/// Since this version, the Engine accepts several endpoints in one create request.
+/// The first API version in which the Engine accepts several endpoints in one create request.
 pub const MULTIPLE_ENDPOINTS: ApiVersion = UNIQUE_NETWORK_NAMES;
-/// Since this version, `docker volume prune` keeps named volumes.
+/// The first API version in which `docker volume prune` keeps named volumes.
 pub const PRUNE_KEEPS_NAMED_VOLUMES: ApiVersion = ApiVersion::v1(42);
 
-/// Options that an older Engine silently ignores: the path in a create body, the first minor version with
-/// support, and a description. A client that knew the Engine's version would reject them itself.
+/// Container options that an older Engine silently ignores. Each entry has the option's JSON path in a create
+/// body, the first minor API version that supports it, and a description. A client that knew the Engine's
+/// real version would reject these options itself.
 const VERSIONED_OPTIONS: [(&str, u32, &str); 2] = [
     ("/HostConfig/Annotations", 43, "an annotation"),
     (

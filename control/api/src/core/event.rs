@@ -64,8 +64,8 @@ impl Event {
     }
 }
 
-/// Returns the events for the transition from `old` to `new`. Removals get the timestamp `now`; other events
-/// get their record's.
+/// Returns the events for the transition from `old` to `new`. Removals get the timestamp `now`. Other events
+/// get the timestamp stored in the changed object.
 pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Event> {
     let mut events = diff("network", &old.networks, &new.networks, now, &network);
     events.extend(diff("node", &old.nodes, &new.nodes, now, &node));
@@ -78,8 +78,8 @@ pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Ev
     events
 }
 
-/// Returns an event's timestamp and attributes, given the previous and the current record. `None` if the
-/// change needs no event.
+/// A function that returns an event's timestamp and attributes, given the previous and the current version of
+/// an object. It returns `None` if the change needs no event.
 type Describe<T> = dyn Fn(Option<&T>, &T) -> Option<(Timestamp, BTreeMap<String, String>)>;
 
 fn diff<T: PartialEq>(

@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use super::dto::Labels;
 
-/// Filter values by key. Any one value of a key must match, except for labels, which must all match.
+/// The values of each filter key. A key matches if any of its values matches. For labels, all values must
+/// match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filters(BTreeMap<String, Vec<String>>);
 
@@ -105,7 +106,7 @@ impl Filters {
         values.is_empty() || values.iter().any(|value| matches(value))
     }
 
-    /// Whether every `k` or `k=v` of `key` is among `labels`.
+    /// Whether `labels` satisfies every value of the filter `key`. A value is `name` or `name=value`.
     pub fn matches_labels(&self, key: &str, labels: &Labels) -> bool {
         self.get(key).iter().all(|filter| match filter.split_once('=') {
             Some((name, value)) => labels.get(name).is_some_and(|actual| actual == value),

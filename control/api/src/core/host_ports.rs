@@ -24,9 +24,9 @@ pub fn add_published(container: &mut Value, by_endpoint: &BTreeMap<String, Vec<H
     }
 }
 
-/// Adds the exposed ports that have no mapping to an inspect response. Proxies such as Traefik find a
-/// container's port there. `is_external_overlay` gets a network id. Swarm shows no ports for containers that
-/// have only internal networks.
+/// Adds a container's exposed but unpublished ports to its inspect response. Proxies such as Traefik look for
+/// a container's port there. As in Swarm, this applies only to containers on an overlay that is not internal.
+/// `is_external_overlay` checks that, given a network id.
 pub fn add_exposed(container: &mut Value, is_external_overlay: impl Fn(&str) -> bool) {
     let endpoints = container["NetworkSettings"]["Networks"]
         .as_object()

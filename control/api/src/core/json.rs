@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// The field's own type rejected the value. The message is Swarm's.
+    /// The field's type rejected the value. Holds Swarm's error message.
     Rejected(String),
     /// The value has the wrong type, such as a string where the API expects a number.
     WrongType { path: String, reason: String },
@@ -54,7 +54,7 @@ impl Error for ReadError {
 
     fn missing_field(field: &'static str) -> ReadError {
         ReadError::Rejected(match field {
-            // moby daemon/cluster/convert/service.go.
+            // This message is from moby daemon/cluster/convert/service.go.
             "TaskTemplate" | "ContainerSpec" => "mismatched Runtime and *Spec fields".to_string(),
             // In Go, an absent string is an empty string.
             _ => format!("invalid {field}: \"\""),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The latest version of a value. Most readers have the previous version, so the event for that step is
-/// encoded once and shared.
+/// The latest version of a value, and the event that led to it from the previous version. Most readers need
+/// exactly that event, so it is encoded once and shared.
 pub struct Latest<T> {
     pub current: Arc<T>,
     previous: Option<(Arc<T>, Bytes)>,
@@ -35,8 +35,8 @@ impl<T> Latest<T> {
         }
     }
 
-    /// Returns the successor that holds `new`. `event` encodes the change. If it returns `None`, nothing
-    /// changed and there is no successor.
+    /// Returns the next version, which holds `new`. The function `event` encodes the change. Returns `None`
+    /// if `event` finds no change.
     pub fn next(&self, new: T, event: impl Fn(&T, &T) -> Option<Bytes>) -> Option<Self> {
         let event = event(&self.current, &new)?;
         Some(Latest {

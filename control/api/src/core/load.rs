@@ -13,7 +13,8 @@ use super::objects::{Objects, encode_objects, push_changes};
 type Measurements = BTreeMap<String, NodeUsageStats>;
 
 const NANOS_PER_SECOND: f64 = 1e9;
-/// Significant bits of reported values: a precision of about 1% and 0.1%.
+/// The significant bits to which values are rounded. `COARSE_BITS` gives a precision of about 1%, for memory
+/// and rates. `FINE_BITS` gives about 0.1%, for disk usage.
 const COARSE_BITS: u32 = 7;
 const FINE_BITS: u32 = 10;
 

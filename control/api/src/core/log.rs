@@ -12,15 +12,16 @@ use super::time::parse_timestamp;
 const HEADER_SIZE: usize = 8;
 pub const STDOUT: u8 = 1;
 pub const STDERR: u8 = 2;
-/// The stream id for server errors. A client that receives such a frame exits with its message as the error.
+/// The stream id for server errors. A client that receives a frame with this id prints its text as an error,
+/// and exits.
 pub const SYSTEM_ERROR: u8 = 3;
-/// The Engine splits lines longer than this, and each part has its own timestamp and details (moby
-/// daemon/logger/copier.go).
+/// The max size of one log line. The Engine splits longer lines into parts, each with its own timestamp and
+/// details (moby daemon/logger/copier.go).
 const MAX_LINE_SIZE: usize = 16 << 10;
 /// The max size of a buffered incomplete line. Without a limit, a worker could announce a frame of 4 GiB.
 const MAX_BUFFERED: usize = 4 << 20;
-/// The max backward step in timestamps, in nanoseconds, that a race between two streams can explain. A larger
-/// step means that the clock was set back.
+/// How far log timestamps may be out of order, in nanoseconds, because stdout and stderr race. A larger
+/// backward step means that the clock was set back.
 const MAX_REORDERING: Timestamp = 1_000_000_000;
 
 /// The `key=value` pairs that identify the task on each line.
@@ -35,14 +36,15 @@ pub fn details(task: &Task) -> Vec<String> {
 /// The format of one task's log lines.
 #[derive(Clone, Debug)]
 pub struct LogFormat {
-    /// The task's details, or empty if the client requested none. If there are any, each line from the Engine
-    /// also starts with the Engine's own details, which may be empty.
+    /// The `key=value` pairs that identify the task (`--details`), or empty if the client did not request
+    /// them. If not empty, each line from the Engine starts with the Engine's own details, which may be
+    /// empty.
     pub details: Vec<String>,
     /// The Engine's lines start with a timestamp.
     pub engine_timestamps: bool,
     /// The client requested timestamps.
     pub timestamps: bool,
-    /// The task has a terminal: one stream, no frames.
+    /// Whether the task has a terminal. Its log is then a single stream without frame headers.
     pub tty: bool,
 }
 
@@ -70,7 +72,7 @@ struct Cursor {
     at: Option<Timestamp>,
     /// The number of lines read with that timestamp.
     lines: usize,
-    /// How many of those lines the Engine is about to repeat.
+    /// How many lines with the latest timestamp the Engine will send again after the log is resumed.
     repeated: usize,
 }
 
@@ -192,7 +194,7 @@ impl LogFormat {
         };
         Line {
             stream,
-            // The Engine cannot resume a log at a time before 1970.
+            // Ignore times before 1970, because the Engine cannot resume a log there.
             at: at.filter(|at| *at > 0),
             time,
             rest,

@@ -28,11 +28,11 @@ pub struct ProposedMove {
     pub to_id: String,
     /// The total size of the volumes, or `None` if measuring took too long.
     pub bytes: Option<u64>,
-    /// The bytes that are left on the target after this move and the earlier ones.
+    /// The free bytes that remain on the target after this move and the moves listed before it.
     pub free_after: u64,
     /// The services that have to stop.
     pub stopping: Vec<String>,
-    /// The volumes that already have data on the target. That data is retained.
+    /// The volumes that already have data on the target. The move keeps that old data in a separate volume.
     pub replaced: Vec<String>,
 }
 
@@ -42,7 +42,7 @@ pub struct SkippedMove {
     pub reason: String,
 }
 
-/// A node that may get volumes.
+/// A node to which volumes could be moved.
 pub struct Target<'a> {
     pub node: &'a Node,
     pub inventory: Inventory,
@@ -59,7 +59,7 @@ impl Target<'_> {
 
 /// The user's selection of volumes and target.
 pub struct MoveSelection<'a> {
-    /// The volumes to move. Volumes that are linked to them move, too.
+    /// The volumes that the user selected. The other volumes of their [`MoveGroup`] move with them.
     pub seeds: &'a [String],
     /// The id of the target, if the user chose one.
     pub to: Option<&'a str>,
@@ -86,7 +86,7 @@ pub fn failed_precondition(users: &VolumeUsers, inventory: &Inventory, volume: &
 }
 
 /// Returns the volumes that `--from` moves: those that tasks use, and all other named volumes with data.
-/// Retained data is left out.
+/// Leaves out the old data that earlier moves have retained.
 pub fn all_volumes(users: &VolumeUsers, inventory: &Inventory) -> Vec<String> {
     let info = inventory.volumes.iter();
     let unused = info.filter(|(name, info)| !is_anonymous(name) && !info.is_empty && !info.is_retained);
@@ -95,7 +95,7 @@ pub fn all_volumes(users: &VolumeUsers, inventory: &Inventory) -> Vec<String> {
     all.into_iter().map(str::to_string).collect()
 }
 
-/// Finds a target for each group of volumes. The target with the most space wins.
+/// Finds a target node for each group of volumes. Chooses the node with the most free space.
 pub fn propose(
     users: &VolumeUsers,
     from: &Node,
@@ -205,7 +205,8 @@ fn choose_target(
     })
 }
 
-/// The free bytes on each of the target's disks that gets a part of the group.
+/// Returns the bytes that would be free after the move, for each disk of the target that receives one of the
+/// group's volumes.
 fn space_after(
     group: &MoveGroup,
     inventory: &Inventory,
@@ -241,7 +242,7 @@ fn space_after(
     Ok(after)
 }
 
-/// A volume in which a move has retained old data.
+/// A volume that holds the old data that a move has kept.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RetainedVolume {
     pub name: String,
@@ -257,7 +258,8 @@ pub struct MoveRow {
     pub from: String,
     pub to: String,
     pub phase: String,
-    /// The data comes from the standby on the target.
+    /// Whether this move is a failover, which uses the standby copy on the target instead of the source's
+    /// data.
     pub is_failover: bool,
     /// Why the move failed.
     pub error: String,
@@ -271,7 +273,7 @@ pub struct MoveRow {
     pub done_bytes: u64,
     pub sent_bytes: u64,
     pub is_relayed: bool,
-    /// The time from the end of the old tasks until the new tasks could start.
+    /// The downtime: from the end of the old tasks until the new tasks could start.
     pub pause_ms: i64,
     /// The tasks that have not restarted yet since the move was decided, each with its state.
     pub starting: Vec<String>,

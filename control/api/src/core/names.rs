@@ -10,8 +10,8 @@ const SURNAMES: [&str; 16] = [
     "lovelace", "noether", "perlman", "shannon", "turing", "wilson",
 ];
 
-/// Generates a name that is not `is_taken`, from the random number `seed`. Appends a number once all plain
-/// names are taken.
+/// Generates an unused name from the random number `seed`. Appends a number if every `adjective_surname` pair
+/// is taken.
 pub fn generate(seed: u64, is_taken: impl Fn(&str) -> bool) -> String {
     let pairs = (ADJECTIVES.len() * SURNAMES.len()) as u64;
     let start = seed % pairs;

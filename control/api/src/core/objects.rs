@@ -31,7 +31,7 @@ pub fn encode_objects<Id: Into<String>>(
     texts.collect()
 }
 
-/// Adds a member to a JSON object that is not closed yet.
+/// Appends a key and a value to `text`, a JSON object that still lacks its closing brace.
 pub fn push_member(text: &mut String, name: &str, value: &str) {
     if !text.ends_with('{') {
         text.push(',');
@@ -41,7 +41,7 @@ pub fn push_member(text: &mut String, name: &str, value: &str) {
     text.push_str(value);
 }
 
-/// Adds all objects under the name of their kind.
+/// Appends all objects to the JSON object in `text`, under the key `kind`.
 pub fn push_all(text: &mut String, kind: &str, objects: &Objects) {
     let mut members = String::from("{");
     for (id, object) in objects {
@@ -51,7 +51,8 @@ pub fn push_all(text: &mut String, kind: &str, objects: &Objects) {
     push_member(text, kind, &members);
 }
 
-/// Adds the new and changed objects under the name of their kind, and `null` for each removed one.
+/// Appends the new and changed objects to the JSON object in `text`, under the key `kind`. A removed object
+/// appears as `null`.
 pub fn push_changes(text: &mut String, kind: &str, old: &Objects, new: &Objects) {
     let mut members = String::from("{");
     for (id, object) in new {

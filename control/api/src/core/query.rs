@@ -28,7 +28,8 @@ impl Query {
         self.0.iter().any(|(k, _)| k == key)
     }
 
-    /// Parses a flag as moby daemon/server/httputils/form.go BoolValue does: all but a few values are true.
+    /// Parses a boolean flag like `BoolValue` in moby daemon/server/httputils/form.go. Every value is true,
+    /// except for a few such as `0` and `false`.
     pub fn flag(&self, key: &str) -> bool {
         let value = self.get(key).trim().to_ascii_lowercase();
         !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")

@@ -9,8 +9,9 @@ use skep_orchestrator::state::{ClusterState, should_run};
 
 use super::event::Event;
 
-/// The length of the ids that `docker ps` shows. Shorter hex strings, such as `cafe`, do not count as ids:
-/// they could be the name of a container that a script stops on every host.
+/// The length of the container ids that `docker ps` shows. Shorter hex strings, such as `cafe`, are not
+/// treated as ids. Such a string could be the name of a local container, for example in a script that runs on
+/// every host.
 const SHORT_ID_LEN: usize = 12;
 /// The length of task and node ids.
 const SWARM_ID_LEN: usize = 25;
@@ -30,7 +31,7 @@ pub fn is_task_name(reference: &str) -> bool {
     parts.next().is_some_and(is_slot_or_node) && parts.next().is_none_or(|id| id.len() == SWARM_ID_LEN)
 }
 
-/// Whether a task's name, with or without its id, is `reference`.
+/// Whether `reference` is the name of this task, with or without the task id at the end.
 fn is_named(reference: &str, service: &str, slot_or_node: &str, id: &str) -> bool {
     let rest = reference
         .strip_prefix(service)
@@ -44,8 +45,8 @@ pub fn task_container_id(task: &Task) -> &str {
     container.map_or("", |container| &container.container_id)
 }
 
-/// Finds the task whose container `reference` names. Among several in one slot, prefers the newest running
-/// task, then the newest.
+/// Finds the task whose container has the name or id `reference`. If several tasks of a slot match, returns
+/// the newest running one, or else the newest.
 pub fn find_task<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc<Task>> {
     let mut tasks = state.tasks.values();
     if is_container_id(reference) {
@@ -124,7 +125,8 @@ pub fn is_allowed(method: &str, action: &[&str]) -> bool {
     )
 }
 
-/// Whether a manager may make this request about the node itself or its volumes.
+/// Whether a manager may send this request to another node. Covers the requests about that node itself or its
+/// volumes.
 pub fn is_node_request(method: &str, path: &[&str]) -> bool {
     matches!(
         (method, path),

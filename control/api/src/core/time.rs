@@ -3,7 +3,7 @@
 
 use skep_model::Timestamp;
 
-/// Parses Unix seconds with an optional fraction. Clients send that format, whatever the user typed.
+/// Parses Unix seconds with an optional fraction. Docker clients convert the user's input to this format.
 pub fn parse_timestamp(text: &str) -> Option<Timestamp> {
     if let Ok(time) = text.parse::<jiff::Timestamp>() {
         let nanoseconds = time

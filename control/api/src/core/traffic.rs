@@ -9,12 +9,13 @@ use skep_model::Flow;
 use super::load::round_to_bits;
 use super::objects::{Objects, encode_objects, push_changes};
 
-/// The max number of service pairs. Further pairs are ignored.
+/// The max number of service pairs whose traffic is tracked. Further pairs are ignored.
 const MAX_EDGES: usize = 2000;
-/// A pair is removed after this many ticks without a packet, so that pairs with occasional traffic do not
-/// flicker.
+/// A pair of services is removed after this many ticks (seconds) without a packet. The delay keeps pairs with
+/// occasional traffic from flickering in the UI.
 const MAX_IDLE_TICKS: u32 = 3;
-/// The significant bits of reported values. Consecutive values differ by about a tenth.
+/// The significant bits to which reported values are rounded. Adjacent rounded values differ by about a
+/// tenth.
 const SIGNIFICANT_BITS: u32 = 3;
 
 /// The traffic between pairs of services in the last few seconds.
@@ -54,7 +55,7 @@ impl Traffic {
         }
         let edge = self.0.entry(ends).or_default();
         edge.idle_ticks = 0;
-        // Other nodes send these numbers, so they may have any size.
+        // Saturate, because these numbers come from other nodes and may be arbitrarily large.
         edge.bytes = edge.bytes.saturating_add(flow.bytes);
         if !flow.dropped.is_empty() {
             let packets = edge.dropped.entry(flow.dropped).or_default();
@@ -62,8 +63,8 @@ impl Traffic {
         }
     }
 
-    /// Updates the averages and returns the edges to report. Call once a second. `previous` is the previous
-    /// result.
+    /// Updates the averages, and returns the traffic of each service pair. Call once a second. `previous` is
+    /// the previous result.
     pub fn tick(&mut self, previous: &Objects) -> Objects {
         self.0.retain(|_, edge| edge.idle_ticks < MAX_IDLE_TICKS);
         let edges = self.0.iter_mut().map(|((from, to), edge)| {
@@ -116,8 +117,8 @@ pub fn delta_event(old: &Objects, new: &Objects) -> Option<String> {
     has_changed.then_some(text)
 }
 
-/// Whether this report of a flow counts. Both nodes see a packet between them, so it counts only on the
-/// source node. External packets count on the destination node.
+/// Whether to count this report of a flow. A packet between two nodes is reported by both, so only the source
+/// node's report counts. For a packet from outside the swarm, the destination node's report counts.
 fn should_count(flow: &Flow) -> bool {
     let mut ends = [&flow.from.node, &flow.to.node].into_iter();
     let counting_node = ends.find(|node| !node.is_empty());

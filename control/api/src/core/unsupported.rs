@@ -88,7 +88,7 @@ pub fn has_unknown_runtime(body: &Value) -> bool {
     runtime.is_ok_and(|runtime| !matches!(runtime.as_str(), "" | "container" | "plugin"))
 }
 
-/// Whether a value holds more than Go's zero values.
+/// Whether a JSON value contains anything other than Go's zero values, such as `""`, `0` and `false`.
 fn is_non_zero(value: &Value) -> bool {
     match value {
         Value::Null => false,

@@ -5,7 +5,7 @@ use std::fmt;
 
 /// The oldest accepted version. Docker has raised its own minimum over the years, which broke tools.
 pub const MIN_VERSION: ApiVersion = ApiVersion::v1(24);
-/// The newest version whose bodies Skep knows.
+/// The newest API version whose request and response formats Skep knows.
 pub const MAX_VERSION: ApiVersion = ApiVersion::v1(53);
 /// The lowest version to advertise. The docker CLI 29.0 to 29.2 rejects servers that advertise less.
 pub const MIN_ADVERTISED_VERSION: ApiVersion = ApiVersion::v1(44);
@@ -77,7 +77,8 @@ pub fn advertised(engine: Option<ApiVersion>) -> ApiVersion {
     }
 }
 
-/// The version to use with the Engine for a client that used `version`.
+/// Returns the API version to use with the Engine: the client's `version`, clamped to the range that the
+/// Engine supports.
 pub fn for_engine(version: ApiVersion, oldest: ApiVersion, newest: ApiVersion) -> ApiVersion {
     version.min(newest).max(oldest.min(newest))
 }

@@ -7,10 +7,11 @@ use skep_model::{ContainerSpec, Placement, ResourceRequirements, ServiceMode, Se
 
 use super::version::ApiVersion;
 
-/// Resets an option of a spec, as if it were absent.
+/// A function that resets one option of a spec, as if the client had omitted it.
 type ResetFn = fn(&mut ServiceSpec);
 
-/// Each option, with the first minor API version that supports it.
+/// The options that old API versions lack. Each entry has the first minor version that supports the option,
+/// and a function that resets it.
 const VERSIONED_OPTIONS: &[(u32, ResetFn)] = &[
     (40, |spec| container(spec).sysctls.clear()),
     (40, |spec| placement(spec, |placement| placement.max_replicas = 0)),

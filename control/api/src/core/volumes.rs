@@ -19,8 +19,8 @@ use skep_orchestrator::volume_data::local;
 use super::event::Event;
 use super::moves::failed_precondition;
 
-/// The rows for one node. `listed` is the Engine's list of volumes. `inventory` is absent if the node did not
-/// measure its volumes.
+/// Builds the rows for one node's volumes. `listed` is the Engine's list of volumes. `inventory` is `None` if
+/// the node did not measure its volumes.
 pub fn rows(
     state: &ClusterState,
     node: &Node,
@@ -77,7 +77,7 @@ pub fn rows(
     all.iter().map(row).collect()
 }
 
-/// The volume's standby on another node, or why it has none. Times are in seconds.
+/// Describes the volume's standby copy on another node, or why it has none. Times are in seconds.
 fn standby_status(state: &ClusterState, group: &ConsistencyGroup) -> ReplicationInfo {
     let reason = group
         .settings
@@ -132,8 +132,8 @@ fn running_services<'a>(state: &'a ClusterState, node: &Node, volume: &str) -> B
     users.map(|task| task.service.name.as_str()).collect()
 }
 
-/// The event that the manager emits when it removes a volume on another node. That node has the Engine's own
-/// event. `uid` is the requesting user's, if known.
+/// Builds the event that a manager emits when it removes a volume on another node. On that node, the Engine
+/// emits its own event. `uid` identifies the requesting user, if known.
 pub fn removal_event(node: &Node, volume: &str, uid: Option<u32>, at: Timestamp) -> Event {
     let mut attributes = BTreeMap::from([
         ("node".to_string(), node_name(node).to_string()),

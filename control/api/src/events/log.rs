@@ -38,8 +38,8 @@ impl EventLog {
         }
     }
 
-    /// Subscribes to new events. Also returns past events if the client gave a time. No event is duplicated
-    /// or lost between the two.
+    /// Subscribes to new events. Also returns past events if the client gave a time range. Together, the past
+    /// and the new events have no gap and no duplicate.
     pub(super) fn subscribe(&self, span: TimeRange) -> (Vec<Event>, broadcast::Receiver<Event>) {
         let history = self.history.lock();
         let wants_history = span.since.is_some() || span.until.is_some();

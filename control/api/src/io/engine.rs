@@ -28,9 +28,9 @@ use crate::response::{Body, BoxError, api_error, empty_body, full_body};
 
 /// How long the Engine may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for requests that Skep makes on behalf of a client. It is long because a busy Engine may be
-/// very slow, and direct clients would wait too. In practice it only ends requests whose clients have left.
-/// Forwarded requests have no timeout.
+/// The timeout for requests that Skep itself makes while it serves a client. It is long, because a busy
+/// Engine may be very slow and its direct clients would wait too. In practice, it ends only requests whose
+/// clients have left. Proxied requests have no timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the Engine's version is cached. The Engine may be upgraded at any time.
 const VERSION_TTL: Duration = Duration::from_secs(30);
@@ -71,7 +71,7 @@ pub struct EngineRange {
 struct VersionCache {
     /// When the version was last requested. `None` after a failed connection.
     requested_at: Option<Instant>,
-    /// The last result.
+    /// The versions that the Engine last reported.
     range: Option<EngineRange>,
 }
 
@@ -195,7 +195,7 @@ impl Engine {
     async fn fetch_version_range(&self) -> Result<EngineRange, EngineError> {
         let (_, version) = self.get("/version").await?;
         let read = |key: &str| version[key].as_str().and_then(ApiVersion::parse);
-        // The fallbacks are only a formality: every Engine still in use sends these fields.
+        // Every Engine still in use sends these fields, so the fallbacks should never apply.
         let newest = read("ApiVersion").unwrap_or(ApiVersion::v1(24));
         let oldest = read("MinAPIVersion").unwrap_or(newest);
         let range = EngineRange { oldest, newest };

@@ -15,8 +15,8 @@ use tokio::time::{Sleep, sleep};
 /// How long input is read and discarded after the response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Set by the handler if the last response was an error, which may have been sent before the request body was
-/// read.
+/// A flag that the handler sets if its last response was an error. Such a response may have been sent before
+/// the request body was read.
 pub type RefusedFlag = Arc<AtomicBool>;
 
 pub struct Lingering<S> {

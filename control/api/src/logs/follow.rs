@@ -62,8 +62,8 @@ struct Follower {
 }
 
 impl Follower {
-    /// `was_running` says whether the task was running before the request. `tail` applies only to such tasks;
-    /// the logs of newer tasks are read in full.
+    /// Creates a follower. `was_running` says whether the task was running before the client's request.
+    /// `--tail` applies only to such tasks; the logs of newer tasks are read in full.
     fn new(collector: Arc<LogCollector>, task_id: String, was_running: bool) -> Follower {
         let mut query = collector.query.clone();
         query.set("timestamps", "1".to_string());
@@ -123,7 +123,8 @@ impl Follower {
         let log = self.log.get_or_insert_with(|| {
             let mut log = Rewriter::new(self.collector.log_format(task, true));
             if self.query.get("tail").parse::<u64>().is_ok() {
-                // The client wants only the tail, even if the stream breaks before its first line.
+                // With `--tail`, resume from now if the stream breaks before its first line. Otherwise the
+                // client would get the whole log.
                 log.start_at(now());
             }
             log
@@ -166,7 +167,7 @@ impl Follower {
         let mut states = self.collector.manager.state();
         let is_over = |task: &Arc<Task>| has_ended(task);
         let ended = states.wait_for(|state| state.tasks.get(&self.task_id).is_none_or(is_over));
-        // The log is checked again in either case.
+        // Ignore a timeout, because the caller checks the log again either way.
         drop(tokio::time::timeout(limit, ended).await);
     }
 }

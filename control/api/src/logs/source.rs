@@ -70,7 +70,7 @@ pub async fn container_log<F>(
 where
     F: Future<Output = bool>,
 {
-    /// The max chunk size. It is below the message limit of `Logs/Publish` in `control/manager/proto/`.
+    /// The max size of a chunk. It is below the message limit of `Logs/Publish` in `control/manager/proto/`.
     const MAX_CHUNK: usize = 64 << 10;
     let engine = Engine::new(socket.to_path_buf());
     let mut source = Source::open_local(&engine, container_id, query).await?;

@@ -53,8 +53,8 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     if default_route::has_local_gateway(api, None, &container["NetworkSettings"]["Networks"]).await? {
         default_route::omit_gateway(&mut body["EndpointConfig"]);
     }
-    // Create the new attachment first. Without any, the node would remove the local network that the
-    // container's `NetworkMode` names.
+    // Create the new attachment before removing the old one. With no attachment at all, the node would remove
+    // the local network, which the container's `NetworkMode` still refers to.
     let names = container::names(&container_name, &container["Config"]);
     let mut granted = containers::attach(api, request.clone(), &names).await;
     if is_attached {
@@ -73,15 +73,16 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     finish_connect(api, response, &attachment, &container_id).await
 }
 
-/// Detaches a stopped container from an overlay before it is reconnected. Docker does that itself for Swarm
-/// networks. For a local network, the Engine would keep the first endpoint settings.
+/// Detaches a stopped container from an overlay before it is reconnected. Otherwise the Engine would keep the
+/// old endpoint settings. Docker replaces them only on Swarm networks, and it sees Skep's overlays as local
+/// networks.
 async fn detach_stopped(api: &Api, network_id: &str, container_id: &str) -> Result<(), ApiError> {
     if let Some(engine_id) = known_networks(api.daemon.as_ref()).engine_id(network_id) {
         let path = format!("/networks/{engine_id}/disconnect");
         let body = json!({"Container": container_id});
         let (status, response) = api.engine.request(Method::POST, &path, Some(&body)).await?;
         if !status.is_success() {
-            // The Engine has no such connection, so nothing can conflict.
+            // The container is not connected according to the Engine, so there are no old settings to remove.
             let response = String::from_utf8_lossy(&response);
             tracing::debug!(%status, %response, "disconnecting a container before it is connected again");
         }

@@ -23,7 +23,8 @@ pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query
         verbose: bool_value(query, "verbose")?,
         status: call.version.is_none_or(|version| version >= STATUS_SINCE),
     };
-    // A name refers to the Engine's own network, unless the client asks for the swarm scope.
+    // The name of a predefined network, such as `host`, means the Engine's network, unless the client asks
+    // for the swarm scope.
     if let Some(network) = predefined(reference)
         && (query.get("scope") == "swarm" || network.id == reference)
     {
@@ -35,7 +36,8 @@ pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query
         Some(overlay) if allows_swarm_scope => {
             return ok(&inspect_overlay(api, &local_networks, overlay, options).await?);
         }
-        // The Engine would show the local network.
+        // The client asked for another scope. Do not ask the Engine, because it would reveal the overlay's
+        // local network.
         Some(_) => {
             let message = format!("network {reference} not found");
             return Err(api_error(StatusCode::NOT_FOUND, message));
@@ -84,8 +86,8 @@ async fn inspect_overlay(
     Ok(response)
 }
 
-/// Describes the overlay with this node's containers, which the Engine lists on the local network. Omits them
-/// while the Engine is down.
+/// Builds an overlay's JSON, including this node's containers on it. The Engine lists them under the
+/// overlay's local network. They are omitted while the Engine is down.
 async fn with_containers(
     api: &Api,
     local_networks: &LocalNetworks,

@@ -18,24 +18,26 @@ use crate::overlays::{NO_SWARM_MESSAGE, manager_for_scope};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
 use crate::response::{ApiResult, json as json_response, not_implemented, rpc_error};
 
-/// The Engine's error when the scope `local` is requested for a driver of global scope. The Engine returns it
-/// before it calls the driver.
+/// The Engine's error message if a network of scope `local` is requested from a driver of global scope. The
+/// Engine returns it before it calls the driver.
 const GLOBAL_DRIVER_MESSAGE: &str = "cannot downgrade network scope";
 
-/// Whether the network's driver is not built into the Engine. A configuration network has no driver.
+/// Whether the network uses a driver that is not built into the Engine. False for a config-only network,
+/// which has no driver.
 pub fn uses_plugin_driver(request: &NetworkSpec) -> bool {
     let built_in = ["bridge", "host", "ipvlan", "macvlan", OVERLAY, ""];
     !request.config_only && !built_in.contains(&request.driver.as_str())
 }
 
-/// Forwards the request to the Engine. If the network is meant for all nodes, returns the swarm's error
-/// instead.
+/// Creates a network with a plugin driver by forwarding the request to the Engine. Refuses a network that
+/// would span all nodes, with the error that the module docs describe.
 pub async fn create(api: &Api, call: ApiRequest, body: Vec<u8>, request: &NetworkSpec) -> ApiResult {
     let membership = api.daemon.membership();
     let is_member = matches!(membership, Membership::Manager(..) | Membership::Worker(_));
     let (body, swarm_scope_error) = match request.scope.as_str() {
         "swarm" => (body, NO_SWARM_MESSAGE),
-        // Without a scope, a newer Engine would create the network of a global driver on this node alone.
+        // Request the scope `local`, so that the Engine rejects a global driver. Without a scope, a newer
+        // Engine would create the network on this node alone.
         "" if is_member => (
             with_member(&body, "Scope", json!("local")).unwrap_or(body),
             GLOBAL_DRIVER_MESSAGE,

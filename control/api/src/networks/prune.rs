@@ -20,8 +20,8 @@ use crate::overlays::{known_networks, used_networks};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
 use crate::response::{ApiResult, bad_request, filters, ok};
 
-/// Prunes the Engine's networks one by one, so that currently unused local networks of overlays are kept. On
-/// a manager, also prunes unused overlays.
+/// Removes unused networks. Removes the Engine's networks one by one, so that the local networks that
+/// represent overlays can be skipped. On a manager, also removes unused overlays.
 pub async fn prune(api: &Api, call: ApiRequest, query: &Query) -> ApiResult {
     let filters = filters(query, &["label", "label!", "until"])?;
     let until = parse_until(&filters)?;
@@ -94,7 +94,8 @@ async fn prune_engine(
             serde_json::from_value(network["Labels"].clone()).unwrap_or_default();
         let created = network["Created"].as_str().and_then(parse_timestamp);
         let is_young = created.is_none_or(|created| created > until);
-        // Containers on overlays use docker_gwbridge without having an endpoint on it.
+        // Keep docker_gwbridge although it looks unused: containers on overlays use it without having an
+        // endpoint on it.
         let is_needed = local_networks.swarm_id(id).is_some() || network["Name"] == GWBRIDGE;
         if is_needed || is_young || !filters.should_prune(&labels) {
             continue;

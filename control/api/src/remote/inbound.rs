@@ -50,7 +50,8 @@ pub async fn check(
 
 async fn authorize_task(api: &Api, tunnel: &TunnelRequest, action: &[&str]) -> Result<(), ApiError> {
     let (status, container) = api.engine.inspect_container(&tunnel.container_id).await?;
-    // The Engine itself reports a missing container.
+    // Refuse a container that does not belong to a task. A missing container passes, so that the Engine
+    // reports it.
     if status == StatusCode::OK && !container["Config"]["Labels"][TASK_LABEL].is_string() {
         return Err(forbidden());
     }
@@ -79,7 +80,7 @@ fn publish_access_event(api: &Api, tunnel: &TunnelRequest, name: &str, action: &
         from: from.map_or_else(|| tunnel.manager_id.clone(), |peer| peer.hostname.clone()),
         uid: tunnel.uid,
         request: action.join("/"),
-        // The Engine's own event has the command.
+        // Leave out the command, because the Engine's own event includes it.
         command: String::new(),
     };
     api.events.publish(access.event(now()));

@@ -64,8 +64,8 @@ impl<'a> NodeClient<'a> {
         })
     }
 
-    /// Fetches the node's inventory of all its Docker volumes, and of the labelled directories that its tasks
-    /// use.
+    /// Fetches the node's inventory of all its Docker volumes. It also covers the host directories that its
+    /// tasks use and that a label marks as volumes.
     pub async fn full_inventory(&self, node: &Node, users: &VolumeUsers<'_>) -> Result<Inventory, ApiError> {
         let mut names = vec![ALL_VOLUMES.to_string()];
         names.extend(users.dirs().into_iter().map(str::to_string));
@@ -113,7 +113,8 @@ impl<'a> NodeClient<'a> {
         ok(&volumes.collect::<Vec<_>>())
     }
 
-    /// Removes the volume from the node in the query's `node`, or from the only node that has it.
+    /// Removes the volume from the node that the query parameter `node` names. Without that parameter,
+    /// removes it from the only node that has it.
     async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> ApiResult {
         let records = || skep_orchestrator::volume_data::local::named(self.state, name);
         let retained = failover::retained_data(self.state)
@@ -174,7 +175,7 @@ impl<'a> NodeClient<'a> {
         Err(api_error(status, format!("node {}: {reason}", node_name(node))))
     }
 
-    /// Removes the volume's record on this node, or on all nodes if `node_id` is empty.
+    /// Removes the swarm's record of the volume on the node `node_id`, or on all nodes if `node_id` is empty.
     async fn forget(&self, name: &str, node_id: &str) -> Result<(), ApiError> {
         let change = Change::ForgetVolume(ForgetVolume {
             volume: name.to_string(),

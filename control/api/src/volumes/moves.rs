@@ -19,7 +19,7 @@ use crate::core::moves::{self, MoveSelection, Proposal, Target};
 use crate::daemon::ApiError;
 use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
 
-/// `POST /skep/moves/proposal`. Without a volume, the request is about everything on `from`.
+/// The body of `POST /skep/moves/proposal`. Without `volume`, it selects all volumes of the node `from`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct MoveRequest {
     pub volume: Option<String>,

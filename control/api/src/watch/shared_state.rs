@@ -31,7 +31,8 @@ impl Watch {
         self.0.lock()
     }
 
-    /// If the last reader has gone, clears the slot so that no new reader can subscribe, and returns true.
+    /// Returns true if the publisher has no readers left. In that case, also removes its channel, so that no
+    /// new reader can subscribe to it.
     pub(super) fn close_if_unused(&self, publisher: &Sender) -> bool {
         let mut slot = self.slot();
         let is_unused = publisher.receiver_count() == 0;

@@ -25,7 +25,7 @@ pub fn node_cert_lifetime(spec: &ClusterSpec) -> Duration {
     }
 }
 
-/// 9999-12-31T23:59:59Z, which means "no expiry" (RFC 5280, 4.1.2.5).
+/// The expiry date that means "no expiry": 9999-12-31T23:59:59Z in Unix seconds (RFC 5280, 4.1.2.5).
 const NO_EXPIRY: i64 = 253_402_300_799;
 
 #[derive(Debug, thiserror::Error)]
@@ -86,8 +86,8 @@ impl Authority {
         })
     }
 
-    /// Signs the other root's key with this root, and returns the certificate as PEM. With it, a node that
-    /// trusts only this root can verify what the other root signed.
+    /// Signs the key of the root `other` with this root, and returns the certificate as PEM. That certificate
+    /// lets a node that trusts only this root verify certificates from `other`.
     pub fn cross_sign(&self, other: &Authority) -> Result<String, AuthorityError> {
         let other_key = KeyPair::from_pem(&other.root_key_pem).map_err(AuthorityError::LoadRoot)?;
         let certificate = root_params().signed_by(&other_key, &self.issuer()?);
@@ -139,8 +139,9 @@ impl Authority {
     }
 }
 
-/// Issues a PEM certificate for a node, based on the state at `since`, from the current signing root. During
-/// a rotation, the new root's cross-signed certificate is appended. `now` is in Unix seconds.
+/// Issues a PEM certificate for a node, signed by the current signing root. `since` is the log position of
+/// the state that `node` was read from. `now` is in Unix seconds. During a rotation, the new root's
+/// cross-signed certificate is appended.
 pub fn issue_node_certificate(
     cluster: &Cluster,
     node: &Node,
@@ -163,7 +164,8 @@ pub fn issue_node_certificate(
     let subject = Subject {
         node_id: node.id.clone(),
         cluster_id: cluster.id.clone(),
-        // The actual role, not the spec's: a node remains a manager until it has left Raft.
+        // Use the node's actual role, not the desired role in its spec. A node remains a manager until it has
+        // left Raft.
         raft_id: node.raft_id,
         since,
     };

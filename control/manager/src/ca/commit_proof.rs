@@ -8,7 +8,7 @@
 use ring::hmac::{HMAC_SHA256, Key, sign, verify};
 use skep_model::CommitProof;
 
-/// A domain separator for this use of the key.
+/// A domain separator, so that these signatures differ from any other use of the same key.
 const DOMAIN: &[u8] = b"skep seen 1";
 
 fn message(index: u64) -> Vec<u8> {
@@ -24,7 +24,7 @@ pub fn prove(key: &[u8], index: u64) -> CommitProof {
     }
 }
 
-/// Verifies a proof. A proof from before the swarm was recreated from one manager's data is invalid.
+/// Verifies a proof. Proofs from before the last `--force-new-cluster` or restore are invalid.
 pub fn is_valid(key: &[u8], proof: &CommitProof) -> bool {
     verify(
         &Key::new(HMAC_SHA256, key),

@@ -57,11 +57,11 @@ pub enum IdentityError {
 
 pub(crate) const CERT_FILE: &str = "node.crt";
 pub(crate) const ROOT_FILE: &str = "root.crt";
-/// Precedes the checksum at the end of both files. PEM parsers skip text outside of blocks (RFC 7468, section
-/// 2).
+/// The text that precedes the checksum at the end of `node.crt` and `root.crt`. PEM parsers skip text outside
+/// of blocks (RFC 7468, section 2).
 const CHECKSUM_MARKER: &str = "\nSHA-256 of what stands above: ";
 const KEY_MARKER: &str = "-----BEGIN PRIVATE KEY-----";
-/// Marks the encrypted key that is stored while managers are locked.
+/// Marks an encrypted private key. The key is stored encrypted while autolock is on.
 const LOCKED_KEY_MARKER: &str = "LOCKED PRIVATE KEY";
 
 impl Identity {
@@ -149,7 +149,8 @@ fn read_claims(pem: &str) -> Option<CertClaims> {
     parse_claims(&der)
 }
 
-/// Encrypts a key, bound to its certificate. The result holds the nonce and ciphertext in base64.
+/// Encrypts a private key, with its certificate as associated data. Returns the nonce and the ciphertext in
+/// base64.
 fn lock_key(lock: &UnlockKey, cert_pem: &str, key_pem: &str) -> Option<String> {
     let nonce: [u8; 24] = rand::random();
     let mut sealed = nonce.to_vec();
@@ -169,8 +170,8 @@ fn checksum(text: &str) -> String {
     STANDARD.encode(digest(&SHA256, text.as_bytes()))
 }
 
-/// Writes text followed by a checksum. Without it, a flipped bit in a certificate would show only as a failed
-/// handshake, far from its cause.
+/// Writes text followed by a checksum. Without the checksum, a flipped bit in a certificate would show only
+/// as a failed handshake, far from its cause.
 fn write(path: &Path, text: String) -> Result<(), IdentityError> {
     let end = format!("{CHECKSUM_MARKER}{}\n", checksum(&text));
     write_private(path, (text + &end).as_bytes())

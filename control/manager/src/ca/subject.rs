@@ -28,8 +28,8 @@ pub(super) fn key_digest(public_key: &[u8]) -> Vec<u8> {
     digest(&SHA256, public_key).as_ref().to_vec()
 }
 
-/// Parses a DER certificate. Returns `None` if it is not a node certificate. Does not verify the signature:
-/// either TLS did, or the file is this node's own.
+/// Parses a DER certificate. Returns `None` if it is not a node certificate. Does not verify the signature,
+/// because the certificate was either verified by TLS or read from this node's own file.
 pub fn parse_claims(der: &[u8]) -> Option<CertClaims> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = certificate.subject();

@@ -21,7 +21,7 @@ pub fn root_digest(root_pem: &str) -> [u8; 32] {
     bytes
 }
 
-/// A token for the root certificate with a secret made from 16 random bytes.
+/// Builds a join token from the root certificate's digest and a secret of 16 random bytes.
 pub fn generate(root_pem: &str, random: [u8; 16]) -> String {
     format!(
         "{PREFIX}{}-{}",
@@ -51,7 +51,7 @@ pub fn parse(text: &str) -> Result<[u8; 32], InvalidToken> {
     from_base36(digest).ok_or(InvalidToken)
 }
 
-/// Compares in a time that depends only on the lengths.
+/// Compares two tokens in a time that depends only on their lengths.
 pub fn constant_time_eq(presented: &str, stored: &str) -> bool {
     if presented.len() != stored.len() {
         return false;
@@ -79,7 +79,7 @@ fn base36(bytes: &[u8], len: usize) -> String {
     text.iter().map(|&b| b as char).collect()
 }
 
-/// Returns `None` for an invalid digit or a number of more than 256 bits.
+/// Decodes base 36. Returns `None` for an invalid digit or a number of more than 256 bits.
 fn from_base36(text: &str) -> Option<[u8; 32]> {
     let mut number = [0u8; 32];
     for character in text.bytes() {

@@ -12,11 +12,11 @@ use super::token;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenGrant {
     pub role: Role,
-    /// The id of a limited token. Empty for a permanent one.
+    /// The token's id, if it has an expiry or a use limit. Empty for a permanent token.
     pub join_token: String,
 }
 
-/// The digest that the state stores in place of a limited token.
+/// Returns the SHA-256 of a token that has an expiry or a use limit. The swarm stores only this digest.
 pub fn token_digest(text: &str) -> Vec<u8> {
     digest(&SHA256, text.as_bytes()).as_ref().to_vec()
 }
@@ -41,8 +41,8 @@ pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Opt
     })
 }
 
-/// Returns the id and role of the awaited node whose token was presented, or `None` if the token belongs to
-/// no such node.
+/// Finds the node that the token belongs to, among the nodes that were imported from Docker Swarm and have
+/// yet to join. Each of them has its own token. Returns the node's id and role.
 pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(String, Role)> {
     let manager_token = &state.cluster.as_ref()?.manager_token;
     state.nodes.values().find_map(|node| {

@@ -9,7 +9,7 @@ use skep_cipher::Cipher;
 use zeroize::Zeroizing;
 
 const PREFIX: &str = "SWMKEY-1-";
-/// A domain separator for this use of the key.
+/// A domain separator, so that the encryption key differs from any other use of the unlock key.
 const DOMAIN: &[u8] = b"skep manager lock 1";
 
 /// A malformed unlock key. The message is Swarm's.
@@ -39,8 +39,8 @@ impl UnlockKey {
         Ok(UnlockKey(Zeroizing::new(bytes)))
     }
 
-    /// The key in the swarm's state; `None` if the text is empty, because managers are not locked. Fails if
-    /// the text is damaged.
+    /// Parses the unlock key as stored in the swarm's state. Returns `None` for an empty text, which means
+    /// that autolock is off. Fails if the text is damaged.
     pub fn from_state(text: &str) -> Result<Option<UnlockKey>, InvalidKey> {
         if text.is_empty() {
             return Ok(None);

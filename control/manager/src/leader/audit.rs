@@ -27,7 +27,8 @@ fn by_index(hashes: Vec<StateHash>) -> Hashes {
         .collect()
 }
 
-/// The first index at which a majority of the voters share a hash that differs from this member's.
+/// Returns the first log index at which the member's hash differs from the hash that a majority of the voters
+/// share.
 fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, reported: &BTreeMap<u64, Hashes>) -> Option<u64> {
     let member_hashes = reported.get(&raft_id)?;
     let others = || reported.iter().filter(|(id, _)| voters.contains(id));
@@ -102,7 +103,8 @@ impl Audit {
     }
 }
 
-/// Runs while this manager leads. Transfers leadership if this manager's own state has diverged.
+/// Checks this manager's own state hashes while it leads. Transfers leadership if its state has diverged from
+/// the others'.
 pub async fn watch(audit: Arc<Audit>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

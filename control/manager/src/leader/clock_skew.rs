@@ -13,7 +13,7 @@ use super::log::Log;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs while this manager leads.
+/// Records the nodes' clock skew in the swarm's state. Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -11,7 +11,7 @@ use crate::raft::group::Group;
 
 const BROADCAST_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs while this manager leads.
+/// Periodically sends the newest committed index to all nodes. Runs while this manager leads.
 pub async fn broadcast(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
     loop {
         tokio::time::sleep(BROADCAST_INTERVAL).await;

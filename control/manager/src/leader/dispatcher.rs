@@ -24,18 +24,20 @@ use crate::rpc::wire::{
     AgentMessage, ForwardResponse, ManagerMessage, NodeStatus, Redirect, Report, Welcome,
 };
 
-/// The max number of queued messages for a slow node. While the queue is full, the node gets nothing new.
-/// Afterwards it gets the difference to the newest state.
+/// The max number of queued messages for a slow node. While the queue is full, nothing is added. Once there
+/// is room, the node gets one update to the newest state.
 const MESSAGE_QUEUE_CAPACITY: usize = 16;
 /// The max number of queued log and tunnel requests for a node. Further callers wait.
 const REQUEST_QUEUE_CAPACITY: usize = 16;
-/// swarmkit's default. `ClusterSpec` can override it.
+/// The default time between two heartbeats of a node, as in swarmkit. `ClusterSpec` can override it.
 const DEFAULT_HEARTBEAT_PERIOD: Duration = Duration::from_secs(5);
-/// How often a session that is blocked on the event queue advances its node's last heartbeat time.
+/// How often [`Dispatcher::extend_heartbeat`] refreshes a node's last heartbeat time while the event queue is
+/// full.
 const HEARTBEAT_EXTENSION_INTERVAL: Duration = Duration::from_millis(250);
 
 pub struct Dispatcher {
-    /// Every heartbeat takes this lock, so assignments must not be computed while holding it.
+    /// The sessions and their state. Every heartbeat takes this lock, so do not compute assignments while
+    /// holding it.
     inner: Mutex<Inner>,
     wake: Notify,
     events: mpsc::Sender<NodeEvent>,
@@ -49,8 +51,8 @@ struct Inner {
     next_id: u64,
     heartbeat: Option<Duration>,
     sessions: BTreeMap<String, Session>,
-    /// The time of each node's last heartbeat or session start, including ended sessions. See also
-    /// [`Dispatcher::extend_heartbeat`].
+    /// When each node last sent a heartbeat or opened a session. An entry stays after its session ends. See
+    /// also [`Dispatcher::extend_heartbeat`].
     last_heartbeats: BTreeMap<String, Instant>,
     /// How far each node's clock was ahead of this manager's at its last heartbeat.
     clock_offsets: BTreeMap<String, Nanos>,
@@ -62,10 +64,12 @@ struct Session {
     source: Option<IpAddr>,
     /// The node's latest status.
     status: NodeStatus,
-    /// [`NodeStatus::peers_digest`] of the session's first status.
+    /// The digest of the peers that the node had cached when it opened the session
+    /// ([`NodeStatus::peers_digest`]).
     peers_digest: Vec<u8>,
     messages: mpsc::Sender<ManagerMessage>,
-    /// A separate queue, so that many requests never delay assignments.
+    /// The queue of log and tunnel requests. It is separate from `messages`, so that many requests never
+    /// delay assignments.
     requests: mpsc::Sender<ManagerMessage>,
     ended: CancellationToken,
     progress: Progress,
@@ -74,11 +78,11 @@ struct Session {
 /// The half of a session that the gRPC stream owns.
 pub struct OpenedSession {
     pub id: u64,
-    /// Starts with the welcome message.
+    /// The messages to send to the node. The first is the welcome message.
     pub messages: mpsc::Receiver<ManagerMessage>,
     pub requests: mpsc::Receiver<ManagerMessage>,
     pub ended: CancellationToken,
-    /// The initial status, if the event queue was full. The caller must pass it to
+    /// The node's first status, if it did not fit into the event queue. The caller must pass it to
     /// [`Dispatcher::handle_message`] before the node's other messages.
     pub pending_status: Option<NodeStatus>,
 }
@@ -150,15 +154,18 @@ impl Dispatcher {
         source: Option<IpAddr>,
         status: NodeStatus,
     ) -> Result<Option<OpenedSession>, DuplicateNodeError> {
-        // A node that connects from its advertised address is the original.
+        // Skip the check for clones if the node connects from its advertised address, because it is then the
+        // original.
         if source.is_none_or(|source| source.to_string() != status.address) {
             self.check_source(node_id, source)?;
         }
         Ok(self.open_checked(node_id, source, status))
     }
 
+    /// Checks that the caller at `source` is not a clone of a connected node.
+    ///
     /// # Errors
-    /// Another machine has a session as this node, and sent a heartbeat recently.
+    /// Fails if another machine has a session as this node, and sent a heartbeat recently.
     pub fn check_source(&self, node_id: &str, source: Option<IpAddr>) -> Result<(), DuplicateNodeError> {
         let inner = self.inner.lock();
         let max_age = inner.heartbeat.unwrap_or(DEFAULT_HEARTBEAT_PERIOD) * 2;
@@ -231,8 +238,8 @@ impl Dispatcher {
             if let AgentMessage::Status(status) = &message {
                 session.status.clone_from(status);
             }
-            // Only heartbeats count, as in Swarm. Otherwise the death of a node right after a report would be
-            // detected up to a period later.
+            // As in Swarm, only heartbeats prove that a node is alive. If reports counted too, a node that
+            // dies right after a report would be detected up to one period later.
             if let AgentMessage::Heartbeat(beat) = &message {
                 inner.last_heartbeats.insert(node_id.to_string(), Instant::now());
                 let offset = beat.now.saturating_sub(self.clock.now());
@@ -254,7 +261,7 @@ impl Dispatcher {
             }
             AgentMessage::Status(status) => NodeEvent::Node(Box::new(status.report(node_id))),
         };
-        // An event that is blocked on the queue must not outlive its session.
+        // Stop waiting for room in the event queue if the session ends.
         tokio::select! {
             biased;
             () = ended.cancelled() => {}
@@ -263,8 +270,8 @@ impl Dispatcher {
         }
     }
 
-    /// Keeps advancing the node's last heartbeat time while its heartbeats go unread because the event queue
-    /// is full. Never returns.
+    /// Keeps setting the node's last heartbeat time to now. Runs while the event queue is full, because the
+    /// node's heartbeats are not read then. Never returns.
     async fn extend_heartbeat(&self, node_id: &str) {
         loop {
             let began = Instant::now();
@@ -286,7 +293,7 @@ impl Dispatcher {
             && let Some(session) = inner.sessions.remove(node_id)
         {
             session.finish();
-            // The session no longer delays the release of tasks.
+            // Wake the feed, because stopping tasks may have been waiting for this session's acknowledgement.
             self.wake.notify_one();
         }
     }
@@ -322,7 +329,8 @@ impl Dispatcher {
             .is_some_and(|sent| sent.is_ok())
     }
 
-    /// Sends the commit proof to all sessions. A node with a full queue gets the next one.
+    /// Sends the commit proof to all sessions. A node whose queue is full misses this proof, and gets the
+    /// next one.
     pub fn broadcast_commit_proof(&self, proof: &CommitProof) {
         for (node_id, session) in &self.inner.lock().sessions {
             if session
@@ -356,8 +364,8 @@ impl Dispatcher {
         self.inner.lock().clock_offsets.clone()
     }
 
-    /// For each connected node that has tested its network, returns the indexes of the nodes that it cannot
-    /// reach or be reached from.
+    /// For each connected node that has tested its network, returns the indexes of the nodes with which it
+    /// cannot communicate in one or both directions.
     pub fn unreachable_peers(&self) -> BTreeMap<String, BTreeSet<u32>> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
@@ -368,7 +376,8 @@ impl Dispatcher {
             .collect()
     }
 
-    /// For each connected node, returns the Raft index up to which its tables reflect the state.
+    /// For each connected node, returns the Raft index up to which it has applied the state to its network
+    /// tables.
     pub fn applied_indexes(&self) -> BTreeMap<String, u64> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
@@ -382,7 +391,7 @@ impl Inner {
     /// Sends a changed heartbeat period to all sessions. Nodes get the same grace period as after a leader
     /// change.
     fn set_heartbeat_period(&mut self, period: Duration) {
-        // A session that opened before the term's first dispatch round received the default period.
+        // If no period was set in this term yet, the open sessions have received the default period.
         if self.heartbeat.replace(period).unwrap_or(DEFAULT_HEARTBEAT_PERIOD) == period {
             return;
         }
@@ -405,7 +414,8 @@ fn welcome(period: Duration) -> ManagerMessage {
 
 impl Session {
     fn finish(self) {
-        // If the queue is full, the node still sees the stream end.
+        // Tell the node that the session ends. If the queue is full, the node still notices when the stream
+        // closes.
         if self
             .messages
             .try_send(ManagerMessage::Redirect(Redirect::default()))

@@ -59,8 +59,8 @@ impl Attempts {
         attempt.started_at.elapsed()
     }
 
-    /// Whether the newcomer has sent no request for too long. The time counts from when this term first saw
-    /// the newcomer.
+    /// Whether the newcomer has sent no request for too long. If it has sent none in this term, the time
+    /// counts from when this leader first saw it.
     fn is_abandoned(&self, raft_id: u64, term: u64) -> bool {
         let mut attempts = self.for_term(term);
         let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
@@ -113,9 +113,10 @@ impl Joins {
         }
     }
 
-    /// Advances a manager's join by one step. `address` is where a promoted or restarted manager listens; a
-    /// voter's address is updated to it. With `None`, the manager joins by token, and its node is removed if
-    /// the join fails.
+    /// Advances a manager's join by one step.
+    ///
+    /// A promoted or restarted manager passes its `address`. If it is already a voter, its address is
+    /// updated. A manager that joins with a token passes `None`, and its node is removed if the join fails.
     ///
     /// # Errors
     /// The join has failed and was undone, or a voter cannot be reached at its new address.
@@ -197,8 +198,8 @@ impl Joins {
     /// Records a manager's address in the Raft group and in the state. A manager that is not yet a member
     /// becomes a learner.
     ///
-    /// The Raft group is updated first, because any other commit may need this member. The entry takes effect
-    /// as soon as it is in the leader's log.
+    /// The Raft membership is updated first, because the quorum for any other commit may need this member. A
+    /// membership entry takes effect as soon as it is in the leader's log.
     async fn register_member(&self, node: &Node, member: &Member) -> Result<(), MemberError> {
         if self.group.membership().get_node(&node.raft_id) != Some(member) {
             if node.raft_id != self.group.raft_id() {

@@ -23,8 +23,8 @@ use grace_period::{LateNodes, StallTracker, TICK_INTERVAL};
 const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// A node is late when it has missed this many heartbeats.
 const LATE_AFTER_HEARTBEATS: u32 = 2;
-/// The check interval grows by one [`TICK_INTERVAL`] per this many nodes, so that the cost does not grow with
-/// the swarm.
+/// The interval between liveness checks grows by one [`TICK_INTERVAL`] for each group of this many nodes.
+/// This keeps their CPU cost constant as the swarm grows.
 const NODES_PER_TICK: usize = 250;
 
 /// Returns the node's new state, or `None` if it is unchanged. `reported` is the state that the node reports
@@ -40,13 +40,14 @@ fn next_state(state: NodeState, reported: Option<ReportedState>, is_overdue: boo
     }
 }
 
-/// Runs while this manager leads.
+/// Marks nodes as down or ready, according to their heartbeats. Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     let mut stalls = StallTracker::new(Instant::now());
     let mut late_nodes = LateNodes::default();
     for tick in 0_usize.. {
         tokio::time::sleep(TICK_INTERVAL).await;
-        // If this manager pauses after this line, the pause does not count against any node.
+        // Timeouts are measured up to this tick, so a later pause of this manager does not count against any
+        // node.
         stalls.tick(Instant::now());
         let Some(since) = dispatcher.leader_since() else {
             continue;

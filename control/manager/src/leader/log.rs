@@ -12,7 +12,7 @@ pub trait Log {
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
     /// The swarm's time: the median of the managers' clocks.
     fn now(&self) -> Timestamp;
-    /// Returns when the change is applied on this manager. Fails once another manager leads.
+    /// Proposes a change, and waits until this manager has applied it. Fails once another manager leads.
     fn propose(&self, change: Change) -> impl Future<Output = Result<Applied, ControlError>> + Send;
 }
 

@@ -36,7 +36,7 @@ pub enum MemberError {
     TooSlow { mib: u64, seconds: u64 },
     #[error("this manager does not lead")]
     NotLeading,
-    /// The change may still take effect.
+    /// The Raft membership change returned an error. It may still take effect.
     #[error("the change of the Raft membership failed: {0}")]
     Change(String),
     #[error("the Raft core does not run")]
@@ -118,8 +118,8 @@ impl Members {
             .ok_or(MemberError::NotLeading)
     }
 
-    /// Polls the other managers now, because one of them may have just died. The caller holds the lock
-    /// `changes`.
+    /// Checks that the other managers form a quorum without `raft_id`. Polls them now, because one of them
+    /// may have just died. The caller holds the lock `changes`.
     async fn check_quorum_without(&self, raft_id: u64) -> Result<(), MemberError> {
         if self.voters().len() == 1 {
             return Err(MemberError::LastManager);
@@ -213,8 +213,8 @@ impl Members {
         self.remove_node(node_id).await
     }
 
-    /// Removes a node, unless it was imported from Docker Swarm: the host of an imported node may retry its
-    /// join, and tasks wait for its volumes.
+    /// Removes a node, unless it was imported from Docker Swarm. An imported node stays, because its host may
+    /// retry the join, and because tasks wait for its volumes.
     async fn remove_node(&self, node_id: &str) -> Result<(), MemberError> {
         if self
             .node(node_id)
@@ -232,7 +232,7 @@ impl Members {
     /// Removes a demoted manager from the Raft group, and then notifies the node.
     pub(super) async fn demote(&self, node: &Node) -> Result<(), MemberError> {
         self.remove_member(node.raft_id).await?;
-        // A leader that removed itself leaves the rest to the next leader.
+        // If the leader has just removed itself, the next leader finishes the demotion.
         self.check_leading()?;
         tracing::info!(node_id = node.id, "demoted");
         let report = ReportNode {

@@ -14,12 +14,12 @@ use crate::raft::group::Group;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs while this manager leads.
+/// Periodically repairs the Raft membership. Runs while this manager leads.
 pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         log_failure(members.finish_change().await);
-        // Read the members first, so that the state includes all their nodes.
+        // Read the membership before the state, so that the state has the node of every member.
         let listed = group.membership().nodes().map(|(id, _)| *id).collect();
         let state = group.state().borrow().clone();
         if state.cluster.is_some() {

@@ -18,13 +18,13 @@ use crate::raft::propose::ControlError;
 /// The max number of consecutive rounds without a delay. More rounds suggest that the state machine keeps
 /// skipping the planned steps, and such steps must not fill the log.
 const MAX_UNTHROTTLED_ROUNDS: u64 = 64;
-/// Each log entry from another source allows this many more rounds, because in a busy swarm the planners
-/// always have new work.
+/// The number of extra undelayed rounds that the planner gets for each log entry that it did not propose
+/// itself. In a busy swarm, the planners always have new work, and must not be slowed down.
 const ROUNDS_PER_ENTRY: u64 = 4;
 /// The delay after a failed proposal, and between rounds beyond [`MAX_UNTHROTTLED_ROUNDS`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Runs while this manager leads.
+/// Runs the planners and proposes their steps. Runs while this manager leads.
 pub async fn plan_and_propose(log: Arc<impl Log>) {
     let mut state = log.state();
     let mut failures = FailureTracker::default();
@@ -61,7 +61,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
-            // A small swarm plans the next step at once.
+            // In a small swarm, start the next round without waiting.
             if period > throttle::MIN_PERIOD {
                 throttle.wait(period).await;
             }

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a step may take before the lagging nodes are logged.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Runs while this manager leads.
+/// Advances the rotation of the probe key. Runs while this manager leads.
 pub async fn rotate(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     let mut state = log.state();
     let mut warn_at = Instant::now() + WARN_INTERVAL;

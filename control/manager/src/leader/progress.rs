@@ -8,28 +8,29 @@ use std::collections::{BTreeSet, VecDeque};
 /// Tracks the Raft index up to which one node has applied the state.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
-    /// The state index that the last set was computed from. The set was not sent if nothing had changed.
+    /// The Raft index from which the node's assignments were last computed, whether or not there were changes
+    /// to send.
     computed: u64,
-    /// The sets that were sent but not acknowledged. Each pair is the set's index and the node's index before
-    /// that set.
+    /// The updates that were sent but not acknowledged. Each pair holds the update's Raft index, and the
+    /// index of the assignments before that update.
     outstanding: VecDeque<(u64, u64)>,
     /// The index in the node's last acknowledgement.
     acknowledged: Option<u64>,
 }
 
 impl Progress {
-    /// Records that a set was computed from the state at `index`. `sent` is whether it had changes and was
-    /// sent.
+    /// Records that the node's assignments were computed from the state at `index`. `sent` is whether they
+    /// had changes that were sent.
     pub fn record_computed(&mut self, index: u64, sent: bool) {
-        // A node acknowledges each index only once. A message repeats an index when it only releases tasks,
-        // or is the first of a session.
+        // Expect no acknowledgement for an index that the node has already acknowledged. A message repeats an
+        // index if it only releases tasks, or if it is the first of a session.
         if sent && self.acknowledged != Some(index) {
             self.outstanding.push_back((index, self.computed));
         }
         self.computed = index;
     }
 
-    /// Records that the node has applied all sets up to this index. Returns whether
+    /// Records that the node has applied all updates up to `index`. Returns whether
     /// [`Progress::applied_index`] changed.
     pub fn acknowledge(&mut self, index: u64) -> bool {
         let before = self.applied_index();
@@ -40,7 +41,7 @@ impl Progress {
         self.applied_index() != before
     }
 
-    /// The index up to which the node's tables reflect the state.
+    /// The Raft index up to which the node has applied the state to its network tables.
     pub fn applied_index(&self) -> u64 {
         self.outstanding
             .front()
@@ -48,9 +49,11 @@ impl Progress {
     }
 }
 
-/// Adds to `released` the withdrawn tasks that all sessions have removed from their tables, and drops those
-/// that are no longer withdrawn. `withdrawn` has the index of each withdrawal. A released task stays
-/// released, because a later session starts from a set without it. Returns whether anything changed.
+/// Updates `released`, the set of tasks that may be stopped. Returns whether it changed.
+///
+/// `withdrawn` lists the tasks that nodes must remove from their tables, each with the Raft index of that
+/// removal. A task is released once every session has applied that index. It stays released until it leaves
+/// `withdrawn`, because a node that connects later never gets the task in its tables.
 pub fn release(
     released: &mut BTreeSet<String>,
     withdrawn: impl IntoIterator<Item = (String, u64)>,

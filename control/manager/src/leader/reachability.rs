@@ -13,7 +13,7 @@ use super::log::Log;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs while this manager leads.
+/// Records which nodes are cut off. Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

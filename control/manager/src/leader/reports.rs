@@ -14,17 +14,17 @@ use super::log::Log;
 use super::throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
-/// The pending reports of one node. They are proposed in field order.
+/// The pending reports of one node. They are proposed in the order of these fields.
 #[derive(Default)]
 struct NodeBatch {
-    /// Only the newest `NodeStatus` is proposed. All nodes wait for the batch, so no node may add more than
-    /// two proposals to it.
+    /// The report for the node's newest `NodeStatus`. Older statuses are dropped, because all nodes wait for
+    /// the batch, and so no node may add more than two proposals to it.
     node: Option<ReportNode>,
     reports: Vec<TaskReport>,
     session: u64,
 }
 
-/// Runs while this manager leads.
+/// Proposes the nodes' reports in batches. Runs while this manager leads.
 pub async fn propose(
     log: Arc<impl Log>,
     dispatcher: Arc<Dispatcher>,

@@ -26,7 +26,7 @@ fn completed_rotation(state: &ClusterState) -> Option<&RootRotation> {
     all.then_some(rotation)
 }
 
-/// Runs while this manager leads.
+/// Finishes a root rotation once all nodes have new certificates. Runs while this manager leads.
 pub async fn finish(log: Arc<impl Log>) {
     let mut state = log.state();
     loop {

@@ -13,7 +13,7 @@ use crate::raft::group::Group;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs while this manager leads.
+/// Removes nodes that never completed their join. Runs while this manager leads.
 pub async fn remove(group: Arc<Group>, members: Arc<Members>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

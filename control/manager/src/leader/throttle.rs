@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_orchestrator::state::ClusterState;
 use tokio::time::{Instant, sleep_until};
 
-/// The period in a small swarm.
+/// The minimum time between two rounds of a loop in a small swarm.
 pub(super) const MIN_PERIOD: Duration = Duration::from_millis(10);
 const PERIOD_PER_NODE: Duration = Duration::from_micros(50);
 const MAX_PERIOD: Duration = Duration::from_millis(100);

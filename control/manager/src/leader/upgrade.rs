@@ -11,10 +11,11 @@ use skep_orchestrator::feature_level;
 
 use super::log::Log;
 
-/// Polls instead of sleeping until the deadline, because clocks may be set.
+/// How often to check whether the upgrade is due. The loop polls instead of sleeping until the deadline,
+/// because the clock may be changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Runs while this manager leads.
+/// Raises the feature level when that is due. Runs while this manager leads.
 pub async fn finish(log: Arc<impl Log>) {
     loop {
         let state = log.state().borrow().clone();

@@ -24,10 +24,10 @@ use super::record::BodyLineage;
 use super::types::*;
 use crate::rpc::wire::AppendRequest;
 
-/// The max number of lost changes that the message lists. The rest are only counted.
+/// The max number of lost changes that the halt message lists. The rest are only counted.
 const MAX_LISTED_CHANGES: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// No member has this Raft id, so a vote for it elects nobody.
+/// A Raft id that no member has, so a vote for it elects nobody.
 const NOBODY: u64 = 0;
 
 /// How to handle an append that is not rejected.
@@ -39,7 +39,8 @@ pub enum Admission {
     Conflict,
 }
 
-/// Compares a request with the entries applied here. The error is the index of the first conflicting entry.
+/// Compares an append request with the entries that this member has applied. On a conflict, returns the index
+/// of the first conflicting entry as the error.
 fn check_against_lineage(lineage: &Lineage, request: &AppendRequest) -> Result<Admission, u64> {
     if request.prev.is_some_and(|prev| lineage.contradicts(prev.into())) {
         return Ok(Admission::Conflict);
@@ -51,7 +52,7 @@ fn check_against_lineage(lineage: &Lineage, request: &AppendRequest) -> Result<A
     }
 }
 
-/// The max number of terms that the first campaign after a start skips.
+/// The max number of terms that [`skip_terms`] skips before a member's first campaign.
 const MAX_TERM_SKIP: u64 = 1 << 16;
 
 pub fn stopped_status(error: impl std::error::Error) -> Status {
@@ -75,8 +76,8 @@ pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admi
     }
 }
 
-/// Must be called before openraft gets a snapshot. Fails if the snapshot lacks an entry that was applied
-/// here. The error is the response to the leader.
+/// Checks a snapshot from the leader. Must be called before openraft gets the snapshot. Fails if the snapshot
+/// lacks an entry that this member has applied. The error is sent to the leader.
 pub async fn admit_snapshot(
     group: &Group,
     vote: Vote,
@@ -94,14 +95,15 @@ pub async fn admit_snapshot(
     }
 }
 
-/// Whether this member follows or has voted for a later leader. openraft then rejects the request.
+/// Whether the request comes from an outdated leader: this member follows or has voted for a later one.
+/// openraft rejects such a request.
 async fn is_outdated(group: &Group, vote: Vote) -> Result<bool, Status> {
     let local_vote = group.raft().with_raft_state(|state| *state.vote_ref());
     Ok(local_vote.await.map_err(stopped_status)? > vote)
 }
 
-/// On a leader's first request, waits until all earlier commits are applied. Only then does the lineage cover
-/// everything that openraft assumes to match.
+/// On a leader's first request, waits until this member has applied all its committed entries. openraft
+/// assumes that these entries match the leader's, and they can be checked only once they are applied.
 async fn wait_for_applied(group: &Group, vote: Vote) -> Result<(), Status> {
     if group.history().is_leader_checked(vote) || is_outdated(group, vote).await? {
         return Ok(());
@@ -149,8 +151,8 @@ async fn describe_changes(group: &Group, range: RangeInclusive<u64>) -> String {
     summarize(commands.iter(), MAX_LISTED_CHANGES)
 }
 
-/// Handles the leader's proof that this member has lost entries. openraft assumes that members never lose
-/// entries, so this forces a new term.
+/// Handles the case that this member has lost entries that it had confirmed to the leader. Forces a new term,
+/// because openraft's leader assumes that members never lose entries.
 async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: Vote) -> Result<(), Status> {
     if let Some(confirmed) = confirmed {
         group.history().record_rollback(confirmed);
@@ -159,11 +161,11 @@ async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: 
     advance_term(group, term).await.map_err(stopped_status)
 }
 
-/// Makes this member follow only leaders of `term` or later. Its confirmations to earlier leaders then no
-/// longer count, because the next leader probes its log again.
+/// Makes this member follow only leaders of `term` or later. The next leader probes this member's log again,
+/// and does not rely on what it confirmed to earlier leaders.
 async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     let vote = Vote::new(term, NOBODY);
-    // A log id newer than any real one, so that this member grants its own request.
+    // Claim a log id newer than any real one, so that this member's Raft core grants the vote.
     let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
     loop {
         let reply = group.raft().vote(VoteRequest::new(vote, Some(last))).await;
@@ -180,8 +182,9 @@ async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     }
 }
 
-/// Skips a random number of terms before this member's first campaign. After a disk rollback, it may already
-/// have led in the next terms, and would write different entries under the same ids.
+/// Skips a random number of terms before this member's first campaign. If its disk was rolled back, it may
+/// already have been the leader in the next terms. Leading in such a term again would write different entries
+/// under the same ids.
 pub(super) async fn skip_terms(group: &Group) -> Result<(), Fatal<u64>> {
     let term = group.raft().metrics().borrow().current_term;
     advance_term(group, term + rand::random_range(1..MAX_TERM_SKIP)).await

@@ -15,7 +15,7 @@ use crate::rpc::wire::{AuditRequest, StateHash};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Hashes the states that are due. Skips some if hashing cannot keep up.
+/// Hashes each state for which a hash is due. Skips states if hashing cannot keep up.
 pub async fn hash_states(group: Arc<Group>) {
     let mut due = group.history().due.clone();
     while due.changed().await.is_ok() {
@@ -48,8 +48,8 @@ pub async fn report_hashes(group: Arc<Group>) {
     }
 }
 
-/// Returns the index at which this member's state differs from the others'. Also `None` if the leader does
-/// not respond.
+/// Sends this member's hashes to the leader. Returns the index at which its state differs from the others'.
+/// Returns `None` if there is no difference, or if the leader does not respond.
 async fn send_hashes(group: &Group, hashes: Vec<StateHash>) -> Option<u64> {
     let leader = group.leader().borrow().clone()?;
     let mut client = group.peers().control(&leader.member()).ok()?;

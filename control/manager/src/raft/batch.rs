@@ -1,9 +1,10 @@
-//! Defines how several commands share one log entry. `batcher.rs` decides which commands do.
+//! Defines how several commands are encoded in one log entry. `batcher.rs` decides which commands share an
+//! entry.
 //!
-//! The commands of an entry are applied in order, and each is accepted or refused alone. They all have the
-//! entry's index, which is also the version of the objects that they change. That is safe, because nobody
-//! sees the state between two commands of an entry: a command can name only a version from an earlier entry,
-//! and is refused if a command before it has changed the object.
+//! The commands of an entry are applied in order, and each is accepted or refused on its own. They all have
+//! the entry's index, which also becomes the version of the objects that they change. Sharing a version is
+//! safe, because nobody sees the state between two commands of an entry. A command can therefore expect only
+//! a version from an earlier entry, and is refused if a preceding command has changed the object.
 
 use prost::{DecodeError, Message};
 use skep_model::Command;
@@ -12,7 +13,8 @@ use super::types::Proposal;
 
 #[derive(Clone, PartialEq, Message)]
 struct Batch {
-    /// Encoded commands. [`Command`] never uses this tag.
+    /// The encoded commands. [`Command`] never uses this protobuf tag, so a batch cannot be mistaken for a
+    /// single command.
     #[prost(bytes = "vec", repeated, tag = "1000")]
     commands: Vec<Vec<u8>>,
 }
@@ -25,8 +27,8 @@ pub fn pack(commands: Vec<Vec<u8>>) -> Proposal {
     }
 }
 
-/// Returns the commands of an entry, at least one. A command from a later version of Skep decodes without a
-/// `change`.
+/// Decodes the commands of an entry. There is always at least one. A command that only a later version of
+/// Skep knows has no `change`.
 pub fn unpack(proposal: &Proposal) -> Result<Vec<Command>, DecodeError> {
     let single = Command::decode(proposal.0.as_slice())?;
     let commands = match single.change {

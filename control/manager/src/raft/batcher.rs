@@ -1,6 +1,6 @@
-//! Lets the commands that wait on the leader share one log entry, and so one commit to each disk. openraft
-//! waits for the disk after every entry, so without this file each command would cost its own fsyncs.
-//! `batch.rs` defines the entry.
+//! Combines the commands that are waiting on the leader into one log entry, so that they share one disk
+//! commit. openraft waits for the disk after every entry, so each command would otherwise need its own
+//! fsyncs. `batch.rs` defines the entry.
 //!
 //! One entry is in flight at a time. A command never waits for a batch to fill: if no entry is in flight, it
 //! is written at once.
@@ -70,8 +70,8 @@ struct Waiter {
 
 #[derive(Default)]
 struct Queue {
-    /// Cancelled waiters are dropped before this queue grows, so the number of waiting callers bounds its
-    /// length.
+    /// The commands that wait to be written. Cancelled ones are dropped before the queue grows, so it is
+    /// never longer than the number of waiting callers.
     waiting: VecDeque<Waiter>,
     /// Whether a task is writing the commands of this queue.
     is_served: bool,

@@ -34,8 +34,8 @@ pub async fn wait_caught_up(group: &Group, raft_id: u64) -> bool {
     }
 }
 
-/// The index of the last entry that a new member receives in the snapshot. Returns `None` if the log still
-/// has all entries.
+/// Returns the index of the last entry in the snapshot that a new member will receive. Returns `None` if no
+/// snapshot is needed, because the log still has all entries.
 fn snapshot_end(group: &Group) -> Option<u64> {
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow();

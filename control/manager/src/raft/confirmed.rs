@@ -9,7 +9,7 @@ use super::types::LogId;
 
 #[derive(Default)]
 pub struct ConfirmedEntries {
-    /// The leader's term and the last confirmed entry, by Raft id.
+    /// For each member's Raft id, the last entry that it confirmed, with the leader's term at that time.
     last: Mutex<BTreeMap<u64, (u64, LogId)>>,
 }
 

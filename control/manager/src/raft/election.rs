@@ -22,7 +22,8 @@ use super::types::*;
 use crate::rpc::channel::call_with_timeout;
 use crate::rpc::wire::{Candidate, PreVoteRequest};
 
-/// A reachable member responds within milliseconds. An unreachable one must not delay the election.
+/// How long to wait for the responses to a pre-vote. A reachable member responds within milliseconds, and an
+/// unreachable one must not delay the election.
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(500);
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// The max delay before a rejected pre-vote is retried.
@@ -37,8 +38,9 @@ pub struct PreVoteResult {
     pub last_log_id: Option<LogId>,
 }
 
-/// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer
-/// than this member's. This member counts toward that majority.
+/// Whether the pre-vote has succeeded. That takes a majority of voters that have no leader, and whose logs
+/// are not newer than this member's. This member counts too. During a membership change, both voter sets need
+/// such a majority.
 pub fn may_campaign(
     local_id: u64,
     own_last: Option<LogId>,
@@ -56,7 +58,7 @@ pub fn may_campaign(
 
 /// Decides when this member campaigns next.
 struct ElectionTimer {
-    /// The timeout runs from this time, or from the last leader contact if that is later.
+    /// When the timeout started. A later contact with a leader restarts it.
     start: Instant,
     timeout: Duration,
     /// The number of failed elections since the last leader contact.
@@ -90,19 +92,20 @@ impl ElectionTimer {
         self.timeout = random_timeout(self.lost);
     }
 
-    /// Schedules a quick retry of the pre-vote, because each member's lease expires at a different time.
+    /// Records a rejected pre-vote, and schedules a quick retry. The other members' leader leases expire at
+    /// different times, so they may agree soon.
     fn record_rejection(&mut self) {
         self.retry_at = Instant::now() + rand::random_range(TICK_INTERVAL..MAX_PRE_VOTE_RETRY_DELAY);
     }
 }
 
-/// The timeout grows after each failed election. If members are slow to vote, another election would only
-/// invalidate the votes in flight.
+/// Returns a random election timeout, which grows with the number of `lost` elections. If members are slow to
+/// vote, an early new election would only invalidate the votes in flight.
 fn random_timeout(lost: u32) -> Duration {
     rand::random_range(MIN_ELECTION_TIMEOUT..MAX_ELECTION_TIMEOUT) * (1 << lost.min(MAX_DOUBLINGS))
 }
 
-/// Runs until the Raft core stops.
+/// Starts an election whenever one is due. Runs until the Raft core stops.
 pub async fn run_elections(group: Arc<Group>) {
     let mut timer = ElectionTimer::new();
     let mut has_campaigned = false;
@@ -120,7 +123,8 @@ pub async fn run_elections(group: Arc<Group>) {
             continue;
         }
         if !group.history().may_lead(group.last_log_id()) {
-            // Other members have entries that this one lacks, or have not been queried yet.
+            // Do not campaign: this member lacks committed entries, or has not yet asked the others about
+            // them.
             timer.start = Instant::now();
             continue;
         }
@@ -143,7 +147,7 @@ pub async fn run_elections(group: Arc<Group>) {
             continue;
         }
         if !skip_timeout && !timer.is_due(group.lease().timer()) {
-            // Another member sent a pre-vote in the meantime, and goes first.
+            // Another member has sent a pre-vote in the meantime. Let that member campaign first.
             continue;
         }
         tracing::info!(
@@ -199,7 +203,7 @@ async fn collect_pre_votes(group: &Group, membership: &Membership) -> bool {
     });
     let mut requests: FuturesUnordered<_> = requests.collect();
     let mut results = Vec::new();
-    // Stop at a quorum, because a dead leader never responds.
+    // Stop waiting as soon as a quorum agrees, because a dead leader never responds.
     while !may_campaign(group.raft_id(), own_last, voters, &results) {
         match requests.next().await {
             Some(result) => results.extend(result),

@@ -68,7 +68,7 @@ pub struct Group {
     halt: Halt,
     state: watch::Receiver<Arc<ClusterState>>,
     leader: watch::Sender<Option<Leader>>,
-    /// When this member last knew a leader. Initially its start time.
+    /// When this member last knew of a leader. Initially, the time at which the member started.
     leader_seen_at: Mutex<Instant>,
 }
 
@@ -197,7 +197,7 @@ impl Group {
         &self.history
     }
 
-    /// The hashes of this member's last states.
+    /// The hashes of this member's most recent states.
     pub fn hashes(&self) -> Vec<StateHash> {
         self.history.hashes.all()
     }
@@ -267,7 +267,8 @@ impl Group {
             .collect()
     }
 
-    /// Whether the members in `present` can remove the voter `leaving`, and still form a quorum afterwards.
+    /// Whether the members in `present` can commit the removal of the voter `leaving`, and still form a
+    /// quorum afterwards.
     pub fn keeps_quorum(&self, leaving: u64, present: &BTreeSet<u64>) -> bool {
         keeps_quorum(self.membership().get_joint_config(), leaving, present)
     }
@@ -356,7 +357,8 @@ fn config() -> Result<Config, Box<ConfigError>> {
     Config {
         cluster_name: "swarm".to_string(),
         heartbeat_interval: millis(EMPTY_APPEND_INTERVAL),
-        // openraft uses its max election timeout as the lease. Its own elections are disabled.
+        // openraft uses its max election timeout as its leader lease. These timeouts have no other effect,
+        // because openraft's own elections are disabled.
         election_timeout_min: millis(CORE_LEASE) - 1,
         election_timeout_max: millis(CORE_LEASE),
         max_payload_entries: 256,

@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-/// The user-facing reason why this manager stopped, or none while it runs. Clones share it.
+/// Records why this manager has halted, in words for users. Empty while the manager runs. Clones share the
+/// same reason.
 #[derive(Clone, Default)]
 pub struct Halt(Arc<Inner>);
 

@@ -24,7 +24,7 @@ pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendRespo
             entries: request.entries.into_iter().map(Into::into).collect(),
             leader_commit: request.commit.map(Into::into),
         },
-        // Pass the request on only as a heartbeat.
+        // The logs conflict, so pass the request to openraft without its entries, as a mere heartbeat.
         Admission::Conflict => AppendEntriesRequest {
             vote: vote.into(),
             prev_log_id: None,
@@ -53,7 +53,7 @@ pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendRespo
 pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, Status> {
     let vote = request.vote.unwrap_or_default();
     let last = request.last_log_id.map(LogId::from);
-    // A leadership transfer releases the voters from the lease.
+    // During a leadership transfer, a member may vote without waiting for the old leader's lease to expire.
     let lease = if request.is_handed_over {
         Duration::ZERO
     } else {
@@ -111,10 +111,11 @@ pub fn heartbeat(group: &Group, request: HeartbeatRequest) -> HeartbeatResponse 
     }
 }
 
-/// `raft_id` is the requesting member.
+/// Handles a pre-vote request from the member `raft_id`.
 pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVoteResponse {
     let lease = group.lease();
-    // A candidate must not begin an election in which this member would refuse its vote.
+    // Report a leader if this member would refuse its vote, so that the candidate does not start a futile
+    // election.
     let refuses = request.candidate.is_some() && lease.is_bound(LEASE);
     let has_leader = group.has_leader_contact() || refuses;
     let last = group.last_log_id();

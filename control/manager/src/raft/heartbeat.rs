@@ -27,9 +27,9 @@ use crate::rpc::wire::HeartbeatRequest;
 /// Swarm's followers wait equally long for their leader.
 const CORE_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// An unresponsive member gets only one heartbeat per this many heartbeat intervals.
+/// An unresponsive member gets heartbeats less often, by this factor.
 const UNRESPONSIVE_INTERVAL_FACTOR: u32 = 2;
-/// Timeout of a quorum check. Even a member that was unresponsive gets several heartbeats in this time.
+/// Timeout of a quorum check. It is long enough that even an unresponsive member is sent several heartbeats.
 pub(super) const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `work` on a dedicated thread until it completes or `stop` is cancelled. The returned future completes
@@ -53,7 +53,7 @@ pub fn spawn_on_thread(
             drop((runtime, ended));
         })?;
     Ok(async {
-        // The sender is only ever dropped.
+        // Nothing is ever sent on this channel. It closes when the thread ends.
         end.await.unwrap_or_default();
     })
 }
@@ -101,7 +101,8 @@ impl Heartbeats {
             });
             let requested = async {
                 self.rounds.wait_for_request().await;
-                // Requests that arrive while a round is in flight share the next round.
+                // Wait for this round's acknowledgements. Quorum checks that arrive meanwhile share the next
+                // round.
                 if let Some(round) = round {
                     self.wait_for_acks(round, |present| self.is_quorum(present)).await;
                 }
@@ -193,8 +194,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns this leader and the members that acknowledge a heartbeat of `term` sent after the call began.
-    /// Returns as soon as `is_enough` accepts the set.
+    /// Collects the members that acknowledge a new heartbeat of `term`, including this leader itself. Only
+    /// heartbeats sent after the call began count. Returns as soon as `is_enough` accepts the set.
     async fn collect_acks(&self, term: u64, is_enough: impl Fn(&BTreeSet<u64>) -> bool) -> BTreeSet<u64> {
         let alone = BTreeSet::from([self.group.raft_id()]);
         if is_enough(&alone) {
@@ -228,8 +229,8 @@ impl Heartbeats {
         is_quorum(metrics.membership_config.membership().get_joint_config(), present)
     }
 
-    /// Whether a quorum confirms, after the call began, that it has cast no vote since this leader was
-    /// elected in `term`.
+    /// Whether this member is still the leader of `term`. A quorum must confirm, after the call began, that
+    /// it has not voted in a later election.
     pub(super) async fn confirm_leadership(&self, term: u64) -> bool {
         let present = self.collect_acks(term, |present| self.is_quorum(present)).await;
         self.is_quorum(&present)

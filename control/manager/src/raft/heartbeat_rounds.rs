@@ -74,7 +74,8 @@ pub fn is_quorum(voters: &[BTreeSet<u64>], present: &BTreeSet<u64>) -> bool {
         .all(|set| set.intersection(present).count() > set.len() / 2)
 }
 
-/// Whether `present` can commit the removal of a voter, and is a quorum afterwards.
+/// Whether the members in `present` can commit the removal of the voter `leaving`, and still form a quorum
+/// afterwards.
 pub fn keeps_quorum(voters: &[BTreeSet<u64>], leaving: u64, present: &BTreeSet<u64>) -> bool {
     let mut remaining = voters.last().cloned().unwrap_or_default();
     remaining.remove(&leaving);

@@ -17,8 +17,9 @@ use tokio::sync::watch;
 use super::types::{LogId, Vote};
 use crate::ca::identity::{IdentityError, write_private};
 
-/// Name of the file in the node's state directory. The file reveals a restored store. If the entire disk was
-/// restored, only other managers and nodes can reveal that.
+/// Name of the high-water mark file in the node's state directory. It is outside the Raft store, so it
+/// reveals that the store was restored from a backup. If the entire disk was restored, only other managers
+/// and nodes can reveal that.
 pub const FILE: &str = "reached.json";
 
 /// The newest log position that is known to be committed.
@@ -53,7 +54,7 @@ impl CommitPoint {
     }
 }
 
-/// The file's content.
+/// The high-water mark and this manager's latest vote, as stored in [`FILE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct MarkRecord {
     raft_id: u64,
@@ -61,8 +62,8 @@ struct MarkRecord {
     term: u64,
     leader: u64,
     index: u64,
-    /// Index of the newest committed entry that this manager stored itself. It may have learned of later
-    /// entries from others.
+    /// Index of the newest committed entry that this manager had in its own log. It may be lower than
+    /// `index`, which can come from other managers.
     own_index: u64,
     /// `vote_term` and `vote_leader` (a Raft id) are this manager's latest vote.
     vote_term: u64,
@@ -113,9 +114,9 @@ pub struct HighWaterMark {
 }
 
 impl HighWaterMark {
-    /// Reads the file next to the store in `directory`. A damaged file is treated as missing, since the other
-    /// managers are queried too. `discard` drops the mark and so gives up any lost entries
-    /// (`--force-new-cluster`). Blocking.
+    /// Loads the high-water mark for the store in `directory`. A damaged file is treated as missing, because
+    /// the other managers are queried too. `discard` ignores the stored mark, and so accepts the loss of
+    /// entries (`--force-new-cluster`). Blocking.
     pub fn open(directory: &Path, raft_id: u64, discard: bool) -> HighWaterMark {
         let path = file_path(directory);
         let written = match disk::read(&path) {
@@ -131,7 +132,8 @@ impl HighWaterMark {
             }
         };
         let mut committed = CommitPoint::default();
-        // A manager without entries writes zeros. They must not look like an entry that the manager has lost.
+        // Ignore an all-zero log id. A manager without entries writes it, and it must not look like a lost
+        // entry.
         committed.observe(
             written
                 .map(|record| log_id(&record))
@@ -154,8 +156,8 @@ impl HighWaterMark {
             .map(|record| Vote::new(record.vote_term, record.vote_leader))
     }
 
-    /// Returns the newest committed entry if the file shows that this manager once had entries beyond `last`.
-    /// A manager that merely lags behind has lost nothing.
+    /// Detects lost entries. If the high-water mark file shows that the log once extended beyond `last`,
+    /// returns the newest committed entry. Returns `None` for a manager that merely lags behind.
     pub fn lost_entry(&self, last: Option<LogId>) -> Option<LogId> {
         let record = (*self.written.lock())?;
         let had_more = record.own_index > last.map_or(0, |last| last.index);

@@ -22,9 +22,10 @@ pub struct History {
     pub lineage: watch::Receiver<Lineage>,
     pub log: WeakLogReader,
     pub hashes: Hashes,
-    /// States that are to be hashed.
+    /// Receives each state for which an audit hash is due (`audit.rs`).
     pub due: watch::Receiver<Arc<ClusterState>>,
-    /// The vote of the last leader whose requests were checked against all earlier commits.
+    /// The last leader, identified by its vote, whose requests were checked against all entries committed
+    /// here before it.
     checked_vote: Mutex<Option<Vote>>,
     snapshot_bytes: Arc<AtomicU64>,
 }
@@ -78,7 +79,8 @@ impl History {
         self.snapshot_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the requests of the leader with this vote have been checked against all earlier commits.
+    /// Whether `admission.rs` has checked the requests of the leader with this vote against all entries
+    /// committed here before it.
     pub fn is_leader_checked(&self, vote: Vote) -> bool {
         *self.checked_vote.lock() == Some(vote)
     }

@@ -1,5 +1,5 @@
-//! Records this manager's last contact with a leader, and which votes it promised to candidates. This record
-//! determines when the manager may vote or campaign. `election.rs` runs the elections.
+//! Records this manager's last contact with a leader, and the last term in which it voted. These determine
+//! when the manager may vote or campaign. `election.rs` runs the elections.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::types::*;
 
-/// This member's contact with leaders, and its promises to candidates. One lock covers both, because an
-/// acknowledged leader relies on this member not voting for anybody else during the lease.
+/// Tracks this member's contact with leaders, and its votes. One lock covers both: after acknowledging a
+/// leader, this member must not vote for anybody else until the lease expires.
 #[derive(Default)]
 pub struct LeaderLease {
     state: Mutex<LeaseState>,
@@ -19,7 +19,7 @@ pub struct LeaderLease {
 struct LeaseState {
     /// The term and time of the last leader contact.
     leader: Option<(u64, Instant)>,
-    /// The term of a leader whose last heartbeat said that it has no quorum.
+    /// The leader's term, if its last heartbeat said that it has no quorum.
     lacks_quorum: Option<u64>,
     /// When this member restarted. The member may have granted a lease to a leader just before that.
     restarted: Option<Instant>,
@@ -27,17 +27,17 @@ struct LeaseState {
     timer: Option<Instant>,
     /// The latest term in which this member voted or campaigned. Leaders of earlier terms are rejected.
     min_term: u64,
-    /// This member is campaigning, and does not know the term yet.
+    /// Whether this member has begun a campaign whose term is not known yet.
     is_campaigning: bool,
     /// This member is running a pre-vote.
     is_pre_voting: bool,
-    /// This member has deferred to another candidate since the last leader contact.
+    /// Whether this member has let another candidate go first since the last leader contact.
     has_deferred: bool,
 }
 
 impl LeaderLease {
-    /// Creates the lease state of a member that starts with `vote` on its disk. Promises from before the
-    /// restart still bind the member.
+    /// Creates the lease state of a starting member. `vote` is the vote on its disk. That vote still applies,
+    /// and so does any lease that the member may have granted just before the restart.
     pub fn new(vote: Option<Vote>) -> LeaderLease {
         let state = LeaseState {
             restarted: vote.map(|_| Instant::now()),
@@ -78,8 +78,8 @@ impl LeaderLease {
         true
     }
 
-    /// Must be called before this member votes in `term`. Returns false if it is still bound by a leader's
-    /// lease.
+    /// Checks that this member may vote in `term`, and rejects leaders of earlier terms from then on. Must be
+    /// called before voting. Returns false if a leader's lease still forbids the vote.
     pub fn try_release(&self, term: u64, lease: Duration) -> bool {
         let mut state = self.state.lock();
         if state.is_bound(lease) {
@@ -89,8 +89,8 @@ impl LeaderLease {
         true
     }
 
-    /// Must be called before this member campaigns. If it returns true, [`Self::set_campaign_term`] must
-    /// follow.
+    /// Checks that this member may campaign, and must be called before it does. If this returns true, the
+    /// caller must then call [`Self::set_campaign_term`].
     pub fn try_begin_campaign(&self, lease: Duration) -> bool {
         let mut state = self.state.lock();
         if state.has_contact_within(lease) {
@@ -106,9 +106,10 @@ impl LeaderLease {
         state.min_term = state.min_term.max(term);
     }
 
-    /// Handles another member's pre-vote. Simultaneous candidates split the vote, so this member lets the
-    /// other go first. If both are in a pre-vote, the longer log goes first, then the greater Raft id. Defers
-    /// only once until the next leader contact, so that a member that cannot win does not block the others.
+    /// Handles another member's pre-vote by letting that member campaign first, because simultaneous
+    /// candidates split the vote. If this member is in a pre-vote too, the member with the longer log goes
+    /// first, or else the one with the greater Raft id. This member defers only once between leader contacts,
+    /// so that a member that cannot win does not block the others.
     pub fn defer_to_candidate(&self, other: (Option<LogId>, u64), local: (Option<LogId>, u64)) {
         let mut state = self.state.lock();
         let goes_first = if state.is_pre_voting {

@@ -42,7 +42,8 @@ impl Drop for HeartbeatPause<'_> {
 
 #[derive(Default)]
 pub struct LeaderTransfer {
-    /// Each write on this leader holds this lock shared. A transfer holds it exclusively.
+    /// Keeps writes and transfers apart. Each write on this leader takes a read lock, and a transfer takes
+    /// the write lock.
     writing: RwLock<()>,
     /// Set once a successor has been asked to take over. This member's state may be stale from then on.
     has_yielded: AtomicBool,
@@ -84,7 +85,8 @@ impl LeaderTransfer {
         self.yielded_term.load(Ordering::Acquire) == term
     }
 
-    /// Blocks transfers while a write is in flight. Returns `None` if a transfer is running or waiting.
+    /// Returns a guard that blocks leadership transfers during a write. Returns `None` if a transfer is
+    /// running or waiting.
     pub fn allow_write(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.writing.try_read().ok()
     }

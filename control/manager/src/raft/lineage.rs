@@ -11,7 +11,7 @@ use super::types::LogId;
 /// The max number of leaders remembered. The leaders of older entries are unknown.
 const MAX_LEADERS: usize = 4096;
 
-/// Cheap to clone.
+/// Records which leader wrote each applied log entry. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// The first entry of each leader, in order.
@@ -66,7 +66,7 @@ impl Lineage {
         self.at(id.index).is_some_and(|local| local != id)
     }
 
-    /// The first index that both lineages know, and at which they differ.
+    /// Returns the first index at which the two lineages differ, among the indexes that both cover.
     pub fn first_difference(&self, other: &Lineage) -> Option<u64> {
         // Lineages can start to differ only at a leader's first entry.
         let boundaries = self.firsts.iter().chain(other.firsts.iter());

@@ -34,8 +34,8 @@ use writer::{Op, Writer};
 pub use disk::{LogError, RECOVERY_HINT};
 pub use weak_reader::WeakLogReader;
 
-/// How often to try opening a store that a stopped member may still hold. With the delay below, this takes 20
-/// seconds in total.
+/// The number of attempts to open a store that a stopped member may still hold. With [`OPEN_RETRY_DELAY`],
+/// they take 20 seconds in total.
 const OPEN_ATTEMPTS: u32 = 400;
 const OPEN_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The max bytes of entries that the leader reads and sends at a time, unless a single entry is larger.
@@ -117,7 +117,7 @@ impl LogStore {
         Self::open(path, sealer.clone(), true)
     }
 
-    /// The last entry that only the snapshot holds. Blocking.
+    /// Returns the id of the last entry that was purged from the log. Blocking.
     pub fn purged(&self) -> Result<Option<LogId>, LogError> {
         self.shared.purged()
     }
@@ -166,7 +166,8 @@ impl LogStore {
         if is_empty(bounds) {
             return Ok(Vec::new());
         }
-        // Read `pending` first: an entry that leaves it in the meantime is already stored.
+        // Read `pending` before the disk. An entry that leaves `pending` in between is on the disk by then,
+        // so none is missed.
         let mut entries = Vec::new();
         extend_up_to(
             &mut entries,
@@ -177,7 +178,7 @@ impl LogStore {
             Some(first) => (bounds.0, Bound::Excluded(first.log_id.index)),
             None => bounds,
         };
-        // The leader sends most entries before they are on its own disk.
+        // Usually no disk read is needed, because the leader sends most entries while they are still pending.
         if is_empty(before) {
             return Ok(entries);
         }
@@ -192,7 +193,8 @@ impl LogStore {
     }
 }
 
-/// Adds entries while all fit into `limit` bytes. The first entry always fits.
+/// Appends entries from `more` as long as the total fits into `limit` bytes. The first entry is added
+/// whatever its size.
 fn extend_up_to<'a>(entries: &mut Vec<LogEntry>, limit: u64, more: impl Iterator<Item = &'a LogEntry>) {
     let mut bytes: u64 = entries.iter().map(entry_bytes).sum();
     for entry in more {
@@ -204,7 +206,8 @@ fn extend_up_to<'a>(entries: &mut Vec<LogEntry>, limit: u64, more: impl Iterator
     }
 }
 
-/// `BTreeMap::range` and redb panic or fail on a range that ends before it starts.
+/// Whether the range is empty. Callers must check this, because `BTreeMap::range` and redb panic or fail on a
+/// range that ends before it starts.
 fn is_empty(bounds: Bounds) -> bool {
     let start = match bounds.0 {
         Bound::Included(index) => index,

@@ -133,8 +133,8 @@ impl Peers {
         }
     }
 
-    /// Call this only on the heartbeat thread: a channel's I/O runs on the runtime that first requested the
-    /// channel.
+    /// Returns a client for heartbeats. Call this only on the heartbeat thread, because a channel's I/O runs
+    /// on the runtime that first requested the channel.
     pub fn heartbeat(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
         Ok(RaftClient::new(self.heartbeats.get_or_connect(member)?))
     }
@@ -261,7 +261,8 @@ pub struct Connection {
     peers: Arc<Peers>,
     target: u64,
     member: Member,
-    /// Whether the end of the member's log has been found. If so, the member lacks all later entries.
+    /// Whether the leader has found where the member's log ends. From then on, the member needs every entry
+    /// that is sent.
     found_log_end: bool,
 }
 
@@ -357,16 +358,18 @@ impl Connection {
 }
 
 impl RaftNetwork<TypeConfig> for Connection {
-    /// A new leader searches for the end of a member's log by sending entries, starting from the middle of
-    /// its own log, and commits nothing meanwhile. So before sending a large batch, this probes with empty
-    /// appends whether the member already has the batch, and whether it has the entry before the batch.
+    /// Sends entries to the member. Before a large batch, sends empty appends to check whether the member
+    /// already has the batch, and whether it has the entry before the batch. This speeds up a new leader's
+    /// search for the end of the member's log. openraft searches by sending entries, starting from the middle
+    /// of its own log, and commits nothing meanwhile.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         if !self.found_log_end && rpc.entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND_BYTES {
-            // Initially, no member has any entries of this leader's term.
+            // Probe with the last entry of an earlier term, because no member has entries of this leader's
+            // term at first.
             let ids = || rpc.entries.iter().map(|entry| entry.log_id);
             let older = ids().rfind(|id| id.leader_id.term < rpc.vote.leader_id().term);
             let last = older.or(ids().next_back());

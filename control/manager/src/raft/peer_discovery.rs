@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Never returns.
+/// Looks for the other managers whenever there has been no leader for a while. Never returns.
 pub async fn run(group: Arc<Group>) {
     loop {
         sleep(POLL_INTERVAL).await;
@@ -49,7 +49,7 @@ async fn discover(group: &Group, members: &[Member]) {
         requests.push(exchange_addresses(group, member, &member.address));
     }
     let responses = join_all(requests).await;
-    // Hosts may have swapped their addresses.
+    // Also try the addresses of the other members, because hosts may have swapped their addresses.
     let mut candidates: BTreeSet<String> = members.iter().map(|member| member.address.clone()).collect();
     candidates.extend(overrides.hints());
     candidates.retain(|address| {
@@ -66,7 +66,8 @@ async fn discover(group: &Group, members: &[Member]) {
     join_all(requests).await;
 }
 
-/// Returns the member's address, if the member responds at `address`.
+/// Exchanges the known manager addresses with the member at `address`. Returns the address that the member
+/// reports for itself, or `None` if it does not respond.
 async fn exchange_addresses(group: &Group, member: &Member, address: &str) -> Option<String> {
     let dialer = group.peers().dialer();
     let mut client = RaftClient::new(dialer.channel(address, &member.node_id).ok()?);
@@ -81,7 +82,8 @@ pub fn handle_announcement(group: &Group, caller: &Subject, announced: &PeerAddr
     let membership = group.membership();
     let member = membership.get_node(&caller.raft_id);
     if let Some(member) = member.filter(|member| member.node_id == caller.node_id) {
-        // While there is a leader, only the leader accepts changed addresses.
+        // Accept a changed address only while there is no leader. Otherwise the change must go through the
+        // leader.
         if group.leader().borrow().is_none() || announced.address == member.address {
             record_addresses(group, member, announced);
         }

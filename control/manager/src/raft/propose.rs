@@ -60,7 +60,7 @@ pub enum ControlError {
     Timeout(u64),
     #[error("this manager is shutting down")]
     Stopped,
-    /// No reachable manager has all committed changes.
+    /// Every reachable manager lacks some committed changes, so no leader can be elected.
     #[error("{0}")]
     Behind(String),
     /// This manager has halted and must no longer take part in Raft (`crate::raft::halt`).
@@ -126,7 +126,8 @@ impl Proposer {
         self.check_available()?;
         check::validate_change(&change).map_err(ControlError::Refused)?;
         if feature_level::check(&self.group.state().borrow(), &change).is_err() {
-            // The cluster version may have been raised in an entry that this member has not applied yet.
+            // Catch up and check again. The feature level may have been raised in an entry that this member
+            // has not applied yet.
             self.barrier().await?;
             feature_level::check(&self.group.state().borrow(), &change).map_err(ControlError::Refused)?;
         }
@@ -288,9 +289,10 @@ impl Proposer {
         }
     }
 
-    /// Returns this leader's term if heartbeat acknowledgements can confirm its leadership and it has applied
-    /// everything that earlier leaders committed. Heartbeats prove nothing once a leadership transfer has
-    /// begun, because the successor still acknowledges them while it campaigns.
+    /// Returns this leader's term if it can serve reads after a heartbeat round. For that, it must have
+    /// applied everything that earlier leaders committed, and must not have begun a leadership transfer.
+    /// During a transfer, heartbeats prove nothing, because the successor still acknowledges them while it
+    /// campaigns.
     fn established_term(&self) -> Option<u64> {
         let term = {
             let metrics = self.group.raft().metrics();
@@ -310,7 +312,8 @@ impl Proposer {
             return Ok(None);
         }
         if let Some(term) = self.established_term() {
-            // Every write that was acknowledged to a client has been applied here.
+            // The applied index is enough, because every write that was acknowledged to a client has been
+            // applied here.
             let index = self.group.state().borrow().index;
             let is_confirmed = self.heartbeats.confirm_leadership(term).await;
             return Ok(is_confirmed.then_some(index));

@@ -33,7 +33,7 @@ pub struct VoteRecord {
 pub struct EntryRecord {
     #[prost(message, required, tag = "1")]
     pub log_id: LogIdRecord,
-    /// `None` means a blank entry, which a new leader writes.
+    /// The entry's content. `None` for the blank entry that a new leader writes.
     #[prost(oneof = "PayloadRecord", tags = "2, 3")]
     pub payload: Option<PayloadRecord>,
 }
@@ -73,7 +73,7 @@ pub struct SnapshotMetaRecord {
     pub snapshot_id: String,
 }
 
-/// The snapshot file.
+/// The content of the snapshot file: Raft's metadata, and the encoded state.
 #[derive(Clone, PartialEq, Message)]
 pub struct SnapshotRecord {
     #[prost(message, required, tag = "1")]
@@ -85,15 +85,16 @@ pub struct SnapshotRecord {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct BodyRecord {
-    /// See [`skep_orchestrator::snapshot`].
+    /// The encoded swarm state. See [`skep_orchestrator::snapshot`].
     #[prost(bytes = "vec", tag = "1")]
     pub state: Vec<u8>,
-    /// See [`super::lineage`].
+    /// The first entry of each leader. See [`super::lineage`].
     #[prost(message, repeated, tag = "2")]
     pub firsts: Vec<LogIdRecord>,
 }
 
-/// Decodes only the lineage of a [`BodyRecord`] and skips the state. The field has the same tag.
+/// A [`BodyRecord`] without its state, for decoding only the lineage. The field has the same protobuf tag in
+/// both types.
 #[derive(Clone, PartialEq, Message)]
 pub struct BodyLineage {
     #[prost(message, repeated, tag = "2")]

@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use skep_model::RequestId;
 
 pub struct RequestIds {
-    /// A random id, chosen anew at every start because the numbering restarts.
+    /// A random id for this manager process. It changes at every start, because the command numbers start
+    /// again.
     proposer: u64,
     state: Mutex<State>,
 }

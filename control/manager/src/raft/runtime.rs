@@ -9,7 +9,7 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
 use super::timing::CORE_LEASE;
 
-/// Longer than the deadline of any call in [`super::network`].
+/// A timeout that in effect never expires. It is longer than the deadline of any call in [`super::network`].
 const UNLIMITED_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -43,8 +43,8 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep_until(deadline)
     }
 
-    /// Disables openraft's timeouts for calls to members, which are recognized by their duration. Such calls
-    /// get a heartbeat interval or an election timeout, so at most `CORE_LEASE`. openraft uses longer
+    /// Applies a timeout, unless it is for a call to another member. Such calls are recognized by their short
+    /// timeout: a heartbeat interval or an election timeout, so at most `CORE_LEASE`. openraft uses longer
     /// timeouts only to wait for a core that is shutting down.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,

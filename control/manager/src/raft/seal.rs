@@ -2,8 +2,8 @@
 //! unlock key (`ca/unlock_key.rs`). Contains the errors for a locked or damaged key file and for damaged
 //! records.
 //!
-//! Each record is sealed with XChaCha20-Poly1305 under a data key of this node, and can be decrypted only at
-//! the position for which it was written.
+//! Each record is encrypted with XChaCha20-Poly1305 under a data key of this node. Its table and index are
+//! authenticated, so it cannot be decrypted at another position.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -113,7 +113,7 @@ impl Sealer {
         })
     }
 
-    /// Encrypts `plain` and binds it to `table`, `index` and `term`.
+    /// Encrypts `plain`, with `table`, `index` and `term` as associated data.
     pub fn seal(
         &self,
         table: &'static str,
@@ -192,7 +192,7 @@ impl KeyFile {
 }
 
 impl KeySlot {
-    /// Returns the associated data that a locked key is bound to.
+    /// Returns the associated data for encrypting this slot's key.
     fn associated_data(&self) -> [u8; 4] {
         self.key_id.to_be_bytes()
     }
@@ -232,8 +232,8 @@ impl KeySlot {
 /// Held while a key file is read, changed and written.
 static REWRITE_LOCK: Mutex<()> = Mutex::new(());
 
-/// Rewrites the key file so that each key in `locks` can unlock it. A `None` in `locks` leaves the file
-/// unlocked. `unlock` must open the current file. The data keys do not change.
+/// Rewrites the key file so that each key in `locks` can unlock it. If `locks` contains `None`, the file can
+/// be opened without a key. `unlock` must open the current file. The data keys do not change.
 pub fn relock(
     path: &Path,
     unlock: Option<&UnlockKey>,

@@ -22,8 +22,9 @@ use crate::ca::{Identity, UnlockKey};
 
 const FIRST_TERM: u64 = 1;
 
-/// Fills the empty `directory`. `address` is the member's `host:port`. The data key is locked with `lock`
-/// before it encrypts anything. On an error, the caller must remove the directory.
+/// Creates the store in the empty `directory`. `address` is the member's `host:port`. The data key is
+/// encrypted with the unlock key `lock` before it is first used. On an error, the caller must remove the
+/// directory.
 pub async fn seed(
     directory: &Path,
     identity: &Identity,

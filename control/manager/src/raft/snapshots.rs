@@ -16,8 +16,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_LOG_BYTE_LIMIT: u64 = 16 << 20;
 
 /// Returns the max log size in bytes. It applies separately to the entries after the snapshot and to those
-/// kept from before it. The limit grows with the snapshot, so that a large state is not rewritten every few
-/// changes, and a slow manager receives entries as long as they are smaller than a snapshot.
+/// kept from before it.
+///
+/// The limit grows with the snapshot, for two reasons. A large state is not rewritten every few changes. And
+/// a slow manager can catch up from the log whenever that is cheaper than a snapshot.
 fn byte_limit(snapshot_bytes: u64) -> u64 {
     snapshot_bytes.max(MIN_LOG_BYTE_LIMIT)
 }
@@ -26,7 +28,7 @@ fn is_due(applied: u64, snapshot: u64, interval: u64) -> bool {
     applied.saturating_sub(snapshot) >= interval.max(1)
 }
 
-/// Runs until the Raft core stops.
+/// Triggers a snapshot whenever one is due. Runs until the Raft core stops.
 pub async fn run_snapshot_trigger(group: Arc<Group>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -79,7 +79,8 @@ pub struct StateMachine {
     membership: StoredMembership,
     published: watch::Sender<Arc<ClusterState>>,
     lineage: watch::Sender<Lineage>,
-    /// Publishes the states that are due to be hashed. `time` below is the timestamp of the last command.
+    /// Publishes each state for which an audit hash is due (`audit.rs`). The next field, `time`, is the
+    /// timestamp of the last command.
     due: watch::Sender<Arc<ClusterState>>,
     time: Timestamp,
     file: SnapshotFile,
@@ -140,7 +141,7 @@ impl StateMachine {
         self.file.halt.permanently(error.to_string());
     }
 
-    /// The applied state and its changes.
+    /// Watches the applied state.
     pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.published.subscribe()
     }
@@ -150,7 +151,7 @@ impl StateMachine {
         self.lineage.subscribe()
     }
 
-    /// States that are to be hashed.
+    /// Watches the states for which an audit hash is due (`audit.rs`).
     pub fn due(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.due.subscribe()
     }
@@ -390,8 +391,8 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     }
 }
 
-/// The interval between state hashes, in nanoseconds of command time, so that all members hash at the same
-/// entries.
+/// The interval between state hashes, in nanoseconds. It is measured by the commands' timestamps, so that all
+/// members hash at the same entries.
 const HASH_INTERVAL: Timestamp = 60_000_000_000;
 
 /// Whether a hash is due at a command with timestamp `now`. `last` is the previous command's timestamp.

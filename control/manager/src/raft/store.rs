@@ -159,13 +159,13 @@ fn is_corruption(error: &GroupError) -> bool {
             _ => false,
         },
         GroupError::Machine(error) => matches!(error, MachineError::Record(_) | MachineError::State(_)),
-        // A debug build of redb panics where others return an error.
+        // On a damaged file, a debug build of redb panics instead of returning an error.
         GroupError::Task(error) => error.is_panic(),
         _ => false,
     }
 }
 
-/// redb returns these errors for a file with a wrong header or length.
+/// Whether this is one of the errors that redb returns for a file with a wrong header or length.
 fn is_malformed_file(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// Interval of the leader's empty appends. They keep members up to date; liveness is signalled by the
-/// separate heartbeats.
+/// How often the leader sends an append without entries, to keep the members up to date. Separate heartbeats
+/// signal that the leader is alive.
 pub const EMPTY_APPEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of the leader's heartbeats ([`super::heartbeat`]).
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
-/// A leader counts as alive for this long after its last message. Voters refuse other candidates for the same
-/// time.
+/// The leader lease: a leader counts as alive for this long after its last message. Voters refuse other
+/// candidates during that time.
 pub const LEASE: Duration = Duration::from_millis(800);
 /// openraft's own leader lease, set as short as possible. [`super::leader_lease`] tracks the real lease,
 /// which ends on a leadership transfer.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 
-/// Max number of hints. The oldest hint is dropped first.
+/// Max number of candidate addresses (hints) that are kept. The oldest is dropped first.
 const MAX_HINTS: usize = 16;
 
 /// Overrides for the addresses of managers that have moved. All addresses are `host:port`.
@@ -47,7 +47,8 @@ impl AddressOverrides {
         }
     }
 
-    /// Records that a manager which the membership lists at `listed` has reported the address `now`.
+    /// Records that a manager has moved from `listed`, its address in the Raft membership, to the address
+    /// `now`.
     pub fn record(&self, node_id: &str, listed: &str, now: &str) {
         let mut inner = self.inner.lock();
         if listed == now {

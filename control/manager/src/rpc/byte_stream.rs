@@ -22,7 +22,7 @@ use super::wire::TunnelChunk;
 pub const CHUNK_QUEUE_SIZE: usize = 8;
 const CHUNK_SIZE: usize = 64 << 10;
 
-/// One end of a connection.
+/// A bidirectional byte stream, such as one end of a connection.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}

@@ -29,11 +29,12 @@ use crate::clock::Clock;
 
 /// Timeout for the TCP and TLS handshakes together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A peer that disappears silently is detected after this interval plus [`KEEPALIVE_TIMEOUT`].
+/// The interval between HTTP/2 pings. A peer that disappears silently is detected after this interval plus
+/// [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long each end of a session waits for its peer while the peer's kernel still acknowledges packets. Such
-/// a peer is slow or frozen, but not gone. A node leaves a frozen leader sooner (`client/leader_check.rs`).
+/// How long each end of a session waits for a peer that is slow or paused. Such a peer does not respond, but
+/// its kernel still acknowledges packets. A node leaves a paused leader sooner (`client/leader_check.rs`).
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// DNS name in every manager's certificate.

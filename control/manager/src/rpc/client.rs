@@ -36,7 +36,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// Capacity of the queue of messages to the manager. The sender waits when it is full.
 const SEND_QUEUE_SIZE: usize = 64;
-/// Max redirects to follow in one round. After that, the client goes on with the next manager in its list.
+/// Max redirects to follow in one pass over the managers. After that, the client goes on with the next
+/// manager in its list.
 const MAX_REDIRECTS: usize = 3;
 
 pub struct SessionConfig {
@@ -56,7 +57,7 @@ pub struct SessionHandle {
 )]
 #[derive(Clone, Debug)]
 pub enum SessionEvent {
-    /// A session is open; the next assignments are COMPLETE.
+    /// A session has opened. The next assignments are a complete set.
     Connected {
         manager: String,
     },
@@ -82,7 +83,7 @@ pub enum SessionEvent {
 #[derive(Clone, Debug)]
 pub enum NodeMessage {
     Report(Vec<TaskReport>),
-    /// This node's tables reflect all assignments up to this index.
+    /// This node's network tables reflect all assignments up to this Raft index.
     Applied(u64),
     Status(NodeStatus),
 }
@@ -116,8 +117,8 @@ struct SessionClient {
     status: NodeStatus,
     commit_proof: Option<CommitProof>,
     contents: ContentCache,
-    /// The digest from the latest assignments. It is safe to report, because the agent either applies all
-    /// assignments or starts a new client.
+    /// The digest of the peers in the latest assignments, which is reported when a session opens. The agent
+    /// is sure to have these peers, because it either applies all assignments or starts a new client.
     peers_digest: Vec<u8>,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
@@ -165,7 +166,7 @@ impl SessionClient {
         loop {
             match self.try_managers().await {
                 Err(HandleDropped) => return,
-                // The session had worked, so look for the next leader at once.
+                // A working session has ended, so look for the next leader at once.
                 Ok(RoundOutcome::Served) => {
                     backoff = INITIAL_BACKOFF;
                     last_reason.clear();
@@ -316,8 +317,8 @@ impl SessionClient {
         Ok(opened)
     }
 
-    /// Runs a session until it ends, or until its manager is silent and no longer the leader. Returns the
-    /// reason.
+    /// Runs a session until it ends, or until its manager is silent and no longer the leader. Returns why the
+    /// session ended.
     async fn serve_until_replaced(
         &mut self,
         address: &str,
@@ -430,7 +431,7 @@ impl SessionClient {
 }
 
 fn wrap_message(mut message: AgentMessage) -> NodeToManager {
-    // A long list of problems must not push the message over the manager's size limit.
+    // Truncate a long list of problems, so that the message stays within the manager's size limit.
     if let AgentMessage::Status(status) = &mut message {
         status.message = status.problems();
     }

@@ -12,18 +12,18 @@ use skep_model::{AssignmentsKind, AssignmentsMessage, PayloadAssignment, payload
 
 use super::wire::{CachedContents, ManagerMessage};
 
-/// The max number of cached keys that a `NodeStatus` lists, because its size is limited. The manager resends
-/// the contents whose keys are not listed.
+/// The max number of cached secrets and configs that a `NodeStatus` lists, because the message size is
+/// limited. The manager resends those that are not listed.
 const MAX_CACHED_KEYS: usize = 4096;
 
-/// Manager side: splits a message into one message per content that the node lacks, followed by the
-/// assignments without contents.
+/// Manager side: takes the contents of secrets and configs out of an assignments message. Returns one message
+/// for each content that the node lacks, followed by the assignments.
 pub fn split(message: ManagerMessage, cached: &CachedContents) -> Vec<ManagerMessage> {
     let ManagerMessage::Assignments(mut assignments) = message else {
         return vec![message];
     };
-    // Only a complete set can rely on the reported cache, because the node drops all other contents when it
-    // applies that set.
+    // The node's list of cached contents is valid only for the complete set of assignments. When the node
+    // applies that set, it drops the contents that the set does not use.
     let is_complete = assignments.kind() == AssignmentsKind::Complete;
     let cached: BTreeSet<&String> = cached.keys.iter().filter(|_| is_complete).collect();
     let mut messages = Vec::new();
@@ -41,7 +41,8 @@ pub fn split(message: ManagerMessage, cached: &CachedContents) -> Vec<ManagerMes
 #[error("the manager did not send the content of {0}")]
 pub struct MissingContent(String);
 
-/// Node side: the contents that the node has, by key. They are kept in memory across sessions.
+/// Node side: the contents of the secrets and configs that the node has received, by key. They are kept in
+/// memory across sessions.
 #[derive(Default)]
 pub struct ContentCache(BTreeMap<String, Bytes>);
 
@@ -57,7 +58,8 @@ impl ContentCache {
             .insert(payload_key(assignment.kind(), &assignment.id), assignment.data);
     }
 
-    /// Puts the contents into the assignments, and forgets those that the node no longer needs.
+    /// Fills in the content of each secret and config in the assignments. Forgets the contents that the node
+    /// no longer needs.
     ///
     /// # Errors
     /// Fails if a content has not been received.

@@ -6,8 +6,8 @@ use skep_orchestrator::size_limits;
 use super::wire::NodeStatus;
 
 impl NodeStatus {
-    /// Returns `Unknown` for a node that cannot take tasks, so that it keeps its tasks and gets no new ones.
-    /// `Down` would take its tasks away.
+    /// Returns the node's state: `Ready`, or `Unknown` if it cannot take tasks. An `Unknown` node keeps its
+    /// tasks and gets no new ones, whereas `Down` would take its tasks away.
     pub(crate) fn state(&self) -> NodeState {
         if self.is_unschedulable {
             NodeState::Unknown
@@ -16,7 +16,8 @@ impl NodeStatus {
         }
     }
 
-    /// Returns `message`, truncated to the size that the state can store.
+    /// Returns the description of the node's problems (`message`), truncated to the size that the swarm's
+    /// state can store.
     pub(crate) fn problems(&self) -> String {
         let mut message = self.message.clone();
         size_limits::truncate_text(&mut message);

@@ -42,7 +42,7 @@ impl Report {
         messages
     }
 
-    /// Returns the memory, in bytes, that the decoded message takes even if all its elements are empty.
+    /// Returns the memory, in bytes, that the decoded reports and their ports take, not counting strings.
     pub fn decoded_overhead(&self) -> usize {
         let reports = self.reports.iter();
         reports
@@ -51,8 +51,8 @@ impl Report {
     }
 }
 
-/// Unlike a derived decoder, this decoder stops at [`MAX_TASKS`], because an empty element takes about 80
-/// times its encoded size once decoded.
+/// A hand-written decoder that stops at [`MAX_TASKS`]. The limit is needed because an empty report takes
+/// about 80 times its encoded size once decoded.
 impl Message for Report {
     fn encode_raw(&self, buffer: &mut impl BufMut) {
         message::encode_repeated(REPORTS_TAG, &self.reports, buffer);

@@ -39,7 +39,8 @@ pub enum TlsError {
     Verifier(#[source] rustls::server::VerifierBuilderError),
 }
 
-/// Reports a fixed time at which all of a swarm's certificates are valid. This disables the expiry check.
+/// A clock for TLS that always reports a time at which all of a swarm's certificates are valid. This disables
+/// the expiry check.
 #[derive(Debug)]
 struct FixedTime;
 

@@ -23,7 +23,7 @@ pub fn relock(
     let keys = files::raft_dir(state_dir).join(KEY_FILE);
     let lock_with = |locks: &[Option<&UnlockKey>]| {
         match seal::relock(&keys, old, locks) {
-            // An earlier call had already switched to `new` when it failed.
+            // An earlier call failed after it had already switched to `new`, so open the file with `new`.
             Err(SealError::Locked) => seal::relock(&keys, new, locks),
             done => done,
         }

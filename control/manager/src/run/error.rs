@@ -74,7 +74,7 @@ pub enum RunError {
 
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The message is Swarm's. Nothing was changed.
+    /// The join token is invalid, and nothing was changed. The message is the same as in Swarm.
     #[error("invalid join token")]
     InvalidToken,
     #[error("remote CA does not match fingerprint. Expected: {expected}")]

@@ -50,12 +50,13 @@ struct Content {
     info: MemberInfo,
 }
 
-/// The file's content with a checksum, so that a flipped bit in an address or a Raft id is detected.
+/// The stored form of `node.json`: the member info and a checksum. The checksum reveals a flipped bit in an
+/// address or a Raft id.
 #[derive(Serialize, Deserialize)]
 struct Checksummed {
     #[serde(flatten)]
     content: Content,
-    /// SHA-256 of the content as JSON without spaces, in Base64.
+    /// The SHA-256 of the member info as compact JSON, in base64.
     sha256: String,
 }
 

@@ -18,8 +18,8 @@ use crate::ca::{Identity, UnlockKey, token};
 use crate::clock::Clock;
 use crate::raft::store::StoreOptions;
 
-/// The [`LogPosition`] generation of a new swarm. It is 1, so that the swarm's certificates are newer than
-/// the default of a node outside any swarm.
+/// The generation of a new swarm (see [`LogPosition`]). It is 1, so that the swarm's certificates count as
+/// newer than generation 0, the default outside any swarm.
 const FIRST_GENERATION: u64 = 1;
 
 /// The parameters of a new swarm. Zeros and empty lists select Swarm's defaults.
@@ -37,13 +37,14 @@ pub struct InitParams {
     pub data_path_address: String,
     pub description: NodeDescription,
     pub availability: Availability,
-    /// The highest cluster version that this binary supports. The swarm starts at this version.
+    /// The highest feature level that this binary supports. The swarm starts at this level.
     pub newest_level: u32,
     pub clock: Clock,
 }
 
-/// Creates a swarm: CA, tokens, keys, a single-member Raft group, and the first command. Fails if this node
-/// is already in a swarm. On an error, nothing remains of the new swarm.
+/// Creates a swarm: generates the CA, tokens and keys, starts a single-member Raft group, and commits the
+/// `InitCluster` command. Fails if this node is already in a swarm. On an error, nothing remains of the new
+/// swarm.
 pub async fn init(
     state_dir: &Path,
     listen: SocketAddr,
@@ -136,7 +137,8 @@ fn first_command(
             String::new()
         },
         spec,
-        // Swarm shows the default pools to users who specified neither pools nor a subnet size.
+        // As in Swarm, the default pools are also shown if the user specified neither pools nor a subnet
+        // size.
         default_address_pools_set: !params.default_address_pools.is_empty() || params.subnet_size == 0,
         default_address_pools: params.default_address_pools,
         subnet_size: or(params.subnet_size, 24),

@@ -18,15 +18,16 @@ use crate::ca::{Identity, IdentityError, UnlockKey};
 use crate::raft::seal::{self, SealError};
 use crate::raft::store::{KEY_FILE, LOG_FILE};
 
-/// Name of the marker file. It contains the name of the step in progress.
+/// Name of the file that marks an unfinished operation, such as a join or a leave. It contains the
+/// operation's name.
 pub const MARKER_FILE: &str = "unfinished";
 /// Name of the assignment cache file, which the agent writes.
 const ASSIGNMENT_CACHE_FILE: &str = "ledger.pb";
 /// If any of these files exists, the node has data of a swarm.
 const SWARM_FILES: [&str; 5] = [NODE_FILE, CERT_FILE, ROOT_FILE, RAFT_DIR, ASSIGNMENT_CACHE_FILE];
 
-/// Returns the step that was begun but not finished. An empty marker counts as a leave, because the remaining
-/// files are useless in that case.
+/// Returns the operation that was begun but not finished, according to the marker file. An empty marker
+/// counts as a leave, because the remaining files are useless in that case.
 pub fn unfinished_step(state_dir: &Path) -> Result<Option<Step>, RunError> {
     let path = state_dir.join(MARKER_FILE);
     let name = if_found(disk::read(&path)).on_file("read", &path)?;
@@ -38,13 +39,13 @@ pub fn unfinished_step(state_dir: &Path) -> Result<Option<Step>, RunError> {
     Ok(name.map(|name| step(name).unwrap_or(Step::Leave)))
 }
 
-/// Marks a step as begun, before it changes anything.
+/// Writes the marker file for an operation. Call this before the operation changes anything.
 pub fn begin(state_dir: &Path, step: Step) -> Result<(), RunError> {
     write_private(&state_dir.join(MARKER_FILE), step.name().as_bytes())?;
     Ok(())
 }
 
-/// Removes the marker, after the step has completed or has been undone.
+/// Removes the marker file, after the operation has completed or has been undone.
 pub fn finish(state_dir: &Path) -> Result<(), RunError> {
     remove(&state_dir.join(MARKER_FILE))
 }
@@ -84,8 +85,8 @@ pub(super) fn check_empty(state_dir: &Path) -> Result<(), RunError> {
     }
 }
 
-/// Creates the directories for an init, a join or a restore. Removes the leftovers of such a step that a
-/// crash interrupted. Any other swarm files are an error.
+/// Creates the directories for an init, a join or a restore. Removes the files left by such an operation if a
+/// crash interrupted it. Fails if there are any other swarm files.
 pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
     if load_member_info(state_dir)?.is_some() {
         return Err(RunError::AlreadyMember);

@@ -41,12 +41,12 @@ pub struct JoinParams {
     pub data_path_address: String,
     pub description: NodeDescription,
     pub availability: Availability,
-    /// The highest cluster version that this binary supports.
+    /// The highest feature level that this binary supports.
     pub newest_level: u32,
     pub clock: Clock,
 }
 
-/// The outcome of a join. A worker runs no manager.
+/// The outcome of a join. It includes a running manager only if the node joined as a manager.
 pub struct JoinOutcome {
     pub identity: Identity,
     pub managers: Managers,
@@ -103,7 +103,7 @@ pub async fn join(
         };
         let running = match start_member.await {
             Ok(running) => running,
-            // The leader has removed the node.
+            // The leader refused the join and has already removed the node, so there is nothing to abort.
             Err(error @ JoinError::NotMember(ClientError::Refused(_))) => return Err(error),
             Err(error) => {
                 abort_join(&identity, without_address(&managers, advertise), clock).await;
@@ -203,15 +203,15 @@ async fn request_certificate(
 /// Asks the leader to make this manager a voter, and waits until this manager has the swarm's state. On an
 /// error, the manager is stopped.
 ///
-/// A manager that may already be a voter never aborts, because the quorum may need it. Its join counts as
-/// done, and the agent keeps retrying ([`super::promote::join_raft`]).
+/// A manager that may already be a voter never aborts its join, because the quorum may need it. The join is
+/// then reported as successful, and the agent keeps repeating the request ([`super::promote::join_raft`]).
 async fn become_member(
     state_dir: &Path,
     running: RunningManager,
     others: Managers,
 ) -> Result<RunningManager, JoinError> {
     let client = NodeClient::new(running.credentials(others));
-    // Finish the step before this manager can become a voter, because nothing may fail after that.
+    // Remove the marker file before this manager can become a voter, because nothing may fail after that.
     let result = match integrity::finish(state_dir) {
         Ok(()) => client.join("").await.map_err(JoinError::NotMember),
         Err(error) => Err(error.into()),

@@ -16,13 +16,13 @@ use crate::clock::Clock;
 use crate::raft::store::StoreOptions;
 use crate::rpc::client::NodeClient;
 
-/// How long the first copy of the state may take.
+/// How long a promoted manager may take to receive the swarm's state.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the manager on a node whose certificate has the manager role. The manager is not a Raft member
 /// until [`join_raft`] succeeds. `raft_id` is the id that the swarm assigned. A store with another id is left
-/// over from an earlier period as a manager, and is removed. For the roster, see
-/// `ManagerConfig::initial_roster`.
+/// over from an earlier period as a manager, and is removed. `roster` lists the current managers (see
+/// `ManagerConfig::initial_roster`).
 pub async fn promote(
     state_dir: &Path,
     identity: &Identity,
@@ -75,9 +75,11 @@ pub async fn join_raft(running: &RunningManager, managers: Managers) -> Result<(
     }
 }
 
-/// Stops a demoted node's manager, if it is running, and removes its store. `generation` is the swarm's
-/// current generation. If the manager's own generation is older, the swarm continued without this manager.
-/// The store is then retained (`super::retained_store`), locked with `lock`.
+/// Stops a demoted node's manager, if it is running, and removes its store.
+///
+/// `generation` is the swarm's current generation. If the store is from an older one, another manager has
+/// forced a new cluster without this one. The store is then kept instead (`super::retained_store`), encrypted
+/// with the unlock key `lock`.
 pub async fn demote(
     state_dir: &Path,
     running: Option<RunningManager>,

@@ -26,7 +26,8 @@ use crate::raft::seed::seed;
 use crate::raft::store::StoreOptions;
 use crate::rpc::client::ping::is_manager_at;
 
-/// The port to try for a node that is a worker in the backup, because it may have been promoted since.
+/// The default port of a manager. It is also tried on nodes that are workers in the backup, because they may
+/// have been promoted since.
 const DEFAULT_MANAGER_PORT: u16 = 2377;
 
 /// Starts the restored manager. Also returns the unlock key, if the swarm locks its managers. On an error,

@@ -12,8 +12,8 @@ use crate::ca::identity::{CERT_FILE, ROOT_FILE};
 use crate::ca::{Identity, UnlockKey};
 use crate::raft::high_water_mark;
 
-/// Prefix of the directory's name. The suffix is the generation of the swarm that continued without this
-/// manager.
+/// Name prefix of the directory that holds a retained store. It is followed by the generation of the swarm
+/// that continued without this manager.
 const PREFIX: &str = "before-new-cluster-";
 
 /// Lists the directories with retained stores, oldest first.

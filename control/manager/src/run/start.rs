@@ -38,7 +38,7 @@ use crate::rpc::channel::{Credentials, Dialer, Trust};
 use crate::rpc::gate::Gate;
 use crate::server::{Authorizer, ServerState, bind, serve, serve_heartbeats};
 
-/// How long the loops may take to end.
+/// How long the manager's background loops may take to end at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the Raft core to report its membership. A manager that never became a member reports
 /// none.
@@ -126,7 +126,7 @@ impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         self.gate.close();
         self.stop.cancel();
-        // Without a runtime the Raft core is gone already.
+        // If there is no tokio runtime, the Raft core has already stopped.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let group = self.group.clone();
             runtime.spawn(async move { group.shut_down().await });
@@ -151,9 +151,9 @@ pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
     Ok(running)
 }
 
-/// Starts the only manager of a swarm. Former managers may be back, so all connections stay closed until
-/// `first` has succeeded and `finish` has stored the outcome. `first` is retried while there is no leader. On
-/// an error, the manager is stopped.
+/// Starts the only manager of a swarm. Calls `first` to commit the initial Raft command, and retries it while
+/// there is no leader. Then calls `finish` to store the outcome. All connections stay closed until then,
+/// because former managers may try to connect. On an error, the manager is stopped.
 pub(super) async fn start_sole_manager<T, F: Future<Output = Result<T, ControlError>>>(
     config: ManagerConfig,
     store: StoreOptions,
@@ -194,8 +194,8 @@ pub(super) async fn assemble_on(
     let credentials = Credentials {
         identity: current.clone(),
         local_manager: None,
-        // Members are dialed by node id, and the Raft membership decides who is a member. So no list of
-        // managers is needed.
+        // The list of managers can be empty: members are dialed by node id, and the Raft membership decides
+        // who is a member.
         managers: watch::Sender::new(Managers::default()).subscribe(),
         clock: config.clock.clone(),
     };
@@ -330,8 +330,8 @@ impl RunningManager {
     pub fn is_member(&self) -> bool {
         let membership = self.group.membership();
         let listed = membership.get_node(&self.raft_id);
-        // Check the state too. A new address reaches the state after the membership, and the request may be
-        // interrupted in between.
+        // Also check the address in the swarm's state. An address change updates the Raft membership first
+        // and the state second, and may be interrupted in between.
         let state = self.manager.state().borrow().clone();
         let stored_address = state
             .nodes

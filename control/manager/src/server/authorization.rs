@@ -34,8 +34,8 @@ include!(concat!(env!("OUT_DIR"), "/access.rs"));
 const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Minimum interval between two access checks of all connections.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Max wait for a node change before checking anyway. The Raft membership can change without a change of the
-/// state.
+/// Maximum interval between two access checks of all connections. Checks run even if no node has changed,
+/// because the Raft membership can change without a change of the state.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Max time to produce a response, regardless of the caller's deadline.
@@ -110,7 +110,8 @@ pub struct Authorizer {
     initial_roster: Roster,
     /// Open connections of nodes.
     connections: Mutex<Vec<Connection>>,
-    /// The budgets by node id. A budget outlives connections, so reconnecting does not refill it.
+    /// The rate and call limits of each node, by node id. A budget outlives connections, so reconnecting does
+    /// not refill it.
     budgets: Mutex<BTreeMap<String, Arc<Budget>>>,
 }
 
@@ -200,7 +201,8 @@ impl Authorizer {
                 return false;
             }
             match self.access_level(&connection.claims) {
-                // The level may have risen, if this manager's state has caught up with the certificate.
+                // The access level may have risen, if this manager's state has caught up with the
+                // certificate.
                 Some(level) if level >= connection.level => {
                     connection.level = level;
                     return true;
@@ -234,8 +236,8 @@ impl Authorizer {
         open.count() >= budget::MAX_CONNECTIONS
     }
 
-    /// Authorizes a request and limits its body. Methods for managers are not charged to a budget, because
-    /// Raft must never wait.
+    /// Authorizes a request, and limits the size of its body. Also counts the call against the node's rate
+    /// and call limits. Methods that only managers may call are not counted, because Raft must never wait.
     fn accept(&self, request: &mut http::Request<Body>) -> Result<Option<Arc<Call>>, Status> {
         let policy = policy_for(request.uri().path())?;
         let mut call = None;

@@ -14,19 +14,21 @@ use tonic::body::Body;
 
 use crate::rpc::core::framing::Framing;
 
-/// The sustained rate of one node. A report about one task costs about 400 bytes.
+/// The rate at which one node may send in the long run. A report about one task counts as about 400 bytes.
 const BYTES_PER_SECOND: f64 = 512.0 * 1024.0;
 /// The burst allowance: a node that was idle may send this many seconds' worth of its rate at once.
 const BURST: Duration = Duration::from_secs(8);
-/// A node has only one live session. The rest of the limit is for replaced sessions whose connections have
-/// not timed out yet.
+/// The max number of open sessions per node. Only one is live. The others are replaced sessions whose
+/// connections have not timed out yet.
 const MAX_SESSIONS: usize = 8;
 const MAX_UNARY_CALLS: usize = 64;
 const MAX_TRANSFERS: usize = 1024;
-/// Each call may have its own connection. The extra 128 are for Raft and for idle connections.
+/// The max number of connections per node. Each call may have its own connection. The extra 128 are for Raft
+/// and for idle connections.
 pub const MAX_CONNECTIONS: usize = MAX_SESSIONS + MAX_UNARY_CALLS + MAX_TRANSFERS + 128;
 
-/// Each class of methods has its own limit of open calls, so that a node's logs cannot lock out its session.
+/// A class of RPC methods. Each class has its own limit of open calls, so that a node's log streams cannot
+/// lock out its session.
 #[derive(Clone, Copy, Debug)]
 pub enum Class {
     Session,
@@ -36,7 +38,8 @@ pub enum Class {
 }
 
 impl Class {
-    /// The cost of a message in bytes. A unary call costs more, because most of them write a log entry.
+    /// Returns how many bytes a message counts against the node's rate limit. A unary call counts more,
+    /// because most such calls write a log entry.
     fn cost(self, length: usize) -> usize {
         match self {
             Class::Session => length + (1 << 10),
@@ -46,7 +49,7 @@ impl Class {
     }
 }
 
-/// The budget of one node on this manager.
+/// The limits on one node's open calls and request rate at this manager.
 pub struct Budget {
     sessions: Arc<Semaphore>,
     unary_calls: Arc<Semaphore>,
@@ -75,6 +78,8 @@ impl Default for Budget {
 }
 
 impl Budget {
+    /// Counts a new call against the node's limit of open calls.
+    ///
     /// # Errors
     /// Fails if the node has too many open calls, with a status that clients retry.
     pub fn open(self: Arc<Self>, class: Class) -> Result<Arc<Call>, Status> {
@@ -93,7 +98,8 @@ impl Budget {
         }))
     }
 
-    /// Waits until the node is within its rate, and then charges `bytes`. A cancelled wait charges nothing.
+    /// Waits until the node is within its rate limit, and then counts `bytes` against that limit. A cancelled
+    /// wait counts nothing.
     pub async fn spend(&self, bytes: usize) {
         if bytes == 0 {
             return;
@@ -107,8 +113,8 @@ impl Budget {
     }
 }
 
-/// Makes a request body fail at the header of a message above `max_message` bytes. With a `call`, each
-/// message is also charged.
+/// Wraps a request body so that it fails as soon as a message header announces more than `max_message` bytes.
+/// If `call` is given, each message also counts against the node's rate limit.
 pub fn limit_request(body: Body, max_message: usize, call: Option<Arc<Call>>) -> Body {
     let start = (body, Framing::default(), call);
     let frames = try_unfold(start, move |(mut body, mut framing, call)| async move {

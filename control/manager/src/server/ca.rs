@@ -128,7 +128,7 @@ impl Ca for ServerState {
             state: NodeState::Unknown as i32,
             max_level: request.newest_level,
             key: key_request.key_digest(),
-            // The node has already fetched this root certificate, to verify the token.
+            // The node already trusts this root certificate, because it fetched it to verify the token.
             trust_digest: root_ca::digest(&cluster.root_ca_cert),
             issuer_digest: root_ca::digest(root_ca::signing(&cluster)),
             join_token,

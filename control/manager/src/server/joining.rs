@@ -49,9 +49,9 @@ impl ServerState {
         Ok(grant)
     }
 
-    /// Returns the id and Raft id of a node that was created for this key but never received the response.
-    /// The node's retry does not consume the token again. A node imported from Docker Swarm has an id other
-    /// than `node_id`.
+    /// Recognizes a retried join whose first response was lost. Returns the id and Raft id of the node that
+    /// was already created for `key`, so that the retry does not consume the token again. The id differs from
+    /// `node_id` if the node was imported from Docker Swarm.
     pub(super) fn find_created_node(&self, node_id: &str, key: &[u8]) -> Option<(String, u64)> {
         let state = self.group.state().borrow().clone();
         let mut nodes = state.nodes.values();

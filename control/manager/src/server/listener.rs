@@ -41,7 +41,7 @@ use crate::rpc::wire::reverse_tunnel_server::ReverseTunnelServer;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the host of a caller may take to acknowledge a ping.
+/// How long a caller's host may take to acknowledge a keepalive ping.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Max lifetime of an unauthenticated connection. A join may wait this long for the leader.
 const UNAUTHENTICATED_MAX_AGE: Duration = Duration::from_secs(30);
@@ -50,7 +50,7 @@ const UNAUTHENTICATED_MAX_MESSAGE: usize = 32 << 10;
 /// Max concurrent calls on an unauthenticated connection. A joining node needs only one.
 const UNAUTHENTICATED_MAX_STREAMS: u32 = 2;
 const UNAUTHENTICATED_MAX_HEADER_BYTES: u32 = 8 << 10;
-/// Max reset HTTP/2 streams that await cleanup on an unauthenticated connection.
+/// The max number of reset HTTP/2 streams that may await cleanup on an unauthenticated connection.
 const UNAUTHENTICATED_MAX_RESETS: usize = 4;
 /// Minimum interval between refreshes of the list of node addresses.
 const ADDRESS_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,7 +86,8 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServerError> {
 
 pub type Stream = Closable<TlsStream<TcpStream>>;
 
-/// The queues that pass connections to the servers after the handshake.
+/// The queues that pass each connection to a gRPC server after the TLS handshake. Nodes, heartbeats and
+/// unauthenticated callers have separate servers.
 #[derive(Clone)]
 struct Servers {
     nodes: mpsc::Sender<io::Result<Stream>>,
@@ -141,7 +142,7 @@ async fn serve_nodes(
     server_state: Arc<ServerState>,
     incoming: mpsc::Receiver<io::Result<Stream>>,
 ) -> Result<(), tonic::transport::Error> {
-    // The generated servers have these methods, but share no trait.
+    // This is a macro because the generated servers all have these methods, but share no trait.
     macro_rules! service {
         ($server:ident) => {
             $server::from_arc(server_state.clone())
@@ -289,8 +290,8 @@ async fn handshake(
                 if !server_state.authorizer.belongs_to_swarm(&claims) {
                     return Ok(());
                 }
-                // Keep the connection briefly, so that any call gets the reason for the refusal. It occupies
-                // an unauthenticated slot meanwhile.
+                // Keep the connection open briefly, so that a call on it learns why it is refused. Meanwhile,
+                // it counts as an unauthenticated connection.
                 let token = token.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(LINGER_TIMEOUT).await;

@@ -35,9 +35,9 @@ fn check_sender(caller: &Subject, raft_id: u64) -> Result<(), Status> {
 }
 
 impl ServerState {
-    /// Checks that the request is addressed to this member. A manager that was offline may still use an
-    /// earlier Raft id of this node. This node no longer has the log of that id, so its response must not be
-    /// counted for the old id.
+    /// Checks that the request is addressed to this member's current Raft id. A manager that was offline may
+    /// still use an earlier id of this node. The log of that id is gone, so this node must not respond in its
+    /// name.
     fn check_recipient(&self, to: u64) -> Result<(), Status> {
         let local_id = self.group.raft_id();
         if to == local_id {

@@ -17,11 +17,12 @@ use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
 use crate::rpc::{chunking, contents};
 
-/// The cost of a `NodeStatus` against the node's budget, in bytes. A status becomes a log entry, and may
-/// change the assignments of all nodes.
+/// How many bytes a `NodeStatus` counts against the node's rate limit. It is expensive, because it becomes a
+/// log entry and may change the assignments of all nodes.
 const STATUS_COST: usize = 64 << 10;
 
-/// Reads the node's next message. Its encoded size is already charged, so this adds the cost of handling it.
+/// Reads the node's next message, and counts the cost of handling it against the node's rate limit. The
+/// message's encoded size has already been counted.
 async fn receive(
     messages: &mut Streaming<NodeToManager>,
     budget: &Budget,
@@ -78,7 +79,8 @@ impl Dispatcher for ServerState {
         feature_level::check_node_version(&self.group.state().borrow(), node_status.newest_level)
             .map_err(|refused| Status::failed_precondition(refused.message))?;
         let budget = self.authorizer.budget(&node_id);
-        // A redirect is cheap, and nodes ask for many during an election.
+        // Only the leader counts the status against the rate limit. Other managers just send a redirect,
+        // which is cheap and frequent during an election.
         if self.leader_runner.dispatcher.leader_since().is_some() {
             budget.spend(STATUS_COST).await;
         }

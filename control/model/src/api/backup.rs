@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyRequest {
-    /// Creates a key if the swarm has none. Only for callers that show the key to a person.
+    /// Whether to create a backup key if the swarm has none. Set this only if the key will be shown to the
+    /// user.
     pub create: bool,
 }
 

@@ -28,7 +28,7 @@ pub struct CronService {
 #[serde(default)]
 pub struct CronRun {
     pub time: Option<String>,
-    /// Set if the entry covers all scheduled times from `first` to `time`.
+    /// The first scheduled time, if the entry stands for a series of times that ends at `time`.
     pub first: Option<String>,
     pub by_hand: bool,
     pub state: String,
@@ -42,9 +42,9 @@ pub struct CronRun {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CronConfig {
-    /// Whether the labels of swarm-cronjob apply.
+    /// Whether Skep also reads the labels of the tool swarm-cronjob.
     pub reads_swarm_cronjob: bool,
-    /// The default for schedules without a time zone. `None` keeps the current default.
+    /// The default time zone for schedules. `None` keeps the current default.
     pub timezone: Option<String>,
 }
 

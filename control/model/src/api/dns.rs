@@ -13,7 +13,8 @@ pub struct ZoneList {
     pub nodes: Vec<ZoneServer>,
 }
 
-/// The addresses on which a node serves the zones, and its problems with other addresses.
+/// A node's status as a DNS server: the addresses on which it serves the zones, and why it cannot use other
+/// addresses.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ZoneServer {

@@ -13,7 +13,7 @@ pub struct IngressStatus {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AddressStatus {
-    /// In CIDR notation.
+    /// The floating IP in CIDR notation.
     pub address: String,
     pub holder: Option<String>,
     pub since: Option<String>,
@@ -22,7 +22,7 @@ pub struct AddressStatus {
     pub interface: String,
     pub owners: Vec<String>,
     pub epoch: u64,
-    /// `None` if no owner has an ingress hook.
+    /// The address's state at the cloud provider. `None` if no owner has an ingress hook for the provider.
     pub provider: Option<ProviderInfo>,
 }
 
@@ -47,7 +47,7 @@ pub struct ProviderInfo {
 #[serde(default)]
 pub struct AddressInfo {
     pub id: String,
-    /// In CIDR notation.
+    /// The floating IP in CIDR notation.
     pub address: String,
     pub interface: String,
     pub constraints: Vec<String>,
@@ -68,7 +68,7 @@ pub struct AddressInfo {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddAddress {
-    /// In CIDR notation.
+    /// The floating IP in CIDR notation.
     pub address: String,
     #[serde(default)]
     pub interface: String,
@@ -93,7 +93,7 @@ pub struct MoveAddress {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct AddressMoved {
-    /// Without prefix length.
+    /// The floating IP, without its prefix length.
     pub address: String,
     pub node: String,
 }
@@ -102,7 +102,7 @@ pub struct AddressMoved {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetAllowList {
-    /// Has the syntax of the label `skep.ingress.allow`.
+    /// The allowed clients, in the syntax of the label `skep.ingress.allow`.
     pub allow: String,
 }
 
@@ -110,7 +110,7 @@ pub struct SetAllowList {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AllowLists {
-    /// The swarm's default.
+    /// The client networks that may connect by default.
     pub allow: Vec<String>,
     /// The services that override the default.
     pub services: Vec<ServiceAllowList>,
@@ -134,7 +134,7 @@ pub struct SetIpv6 {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Ipv6Status {
-    /// The swarm's default.
+    /// Whether published ports accept IPv6 clients by default.
     pub enabled: bool,
     /// All services with a port in the routing mesh.
     pub services: Vec<ServiceIpv6>,

@@ -8,7 +8,7 @@ use crate::MetricsAssignment;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetMetrics {
-    /// The address and port. `None` turns metrics off.
+    /// The address and port on which to serve metrics. `None` turns metrics off.
     pub listen: Option<String>,
     /// The allowed clients, as in `skep ingress allow`. `None` allows private addresses.
     pub allow: Option<String>,

@@ -36,7 +36,7 @@ pub struct FlowTable {
     pub table: String,
     pub used: u64,
     pub limit: u32,
-    /// The table's kernel memory.
+    /// The kernel memory that the flow table uses.
     pub bytes: u64,
 }
 
@@ -45,7 +45,7 @@ pub struct FlowTable {
 #[serde(default)]
 pub struct Tunnel {
     pub up: bool,
-    /// The field is omitted if this node is in no swarm, and `null` if it is a member without an error.
+    /// The tunnel's error. It is `null` if there is none, and omitted if this node is in no swarm.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "nullable")]
     pub error: Option<Option<String>>,
     /// This node's public keys in base64. There are two during a key rotation.

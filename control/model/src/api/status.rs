@@ -13,9 +13,9 @@ pub struct Status {
     pub version: String,
     /// The result of [`super::finding::health`].
     pub health: String,
-    /// The most severe finding comes first.
+    /// The problems that were found, the most severe first.
     pub findings: Vec<Finding>,
-    /// Only a running manager has these counts.
+    /// The numbers of healthy nodes, services and tasks. `None` unless this node runs a manager.
     pub overview: Option<Overview>,
     pub engine: EngineStatus,
     pub swarm: SwarmStatus,
@@ -26,13 +26,13 @@ pub struct Status {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overview {
-    /// A node counts as good if it is ready.
+    /// The number of ready nodes, and of all nodes.
     pub nodes: Count,
-    /// A manager counts as good if it responds.
+    /// The number of managers that respond, and of all managers.
     pub managers: Count,
-    /// A service counts as good if all of its tasks are running.
+    /// The number of services whose tasks are all running, and of all services.
     pub services: Count,
-    /// A task counts as good if it is running.
+    /// The number of running tasks, and of all tasks.
     pub tasks: Count,
 }
 
@@ -142,7 +142,7 @@ pub struct SessionStatus {
 pub struct AssignmentStatus {
     /// The Raft index of the assignments.
     pub index: u64,
-    /// Whether a complete set has arrived in this session.
+    /// Whether a complete set of assignments has arrived in this session.
     pub complete: bool,
     pub items: usize,
 }
@@ -150,7 +150,8 @@ pub struct AssignmentStatus {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NetworkStatus {
-    /// The Raft index that the network has applied. `None` if the network is not up.
+    /// The Raft index up to which this node's network has applied the assignments. `None` if the network is
+    /// not up.
     pub applied: Option<u64>,
     pub error: String,
     pub problems: Vec<String>,

@@ -25,7 +25,7 @@ pub struct CreateToken {
     pub expires: Option<String>,
 }
 
-/// Does not implement `Debug`, so that the token is not logged.
+/// The response to `POST /skep/swarm/tokens`. Does not implement `Debug`, so that the token is not logged.
 #[derive(Serialize, Deserialize)]
 pub struct TokenCreated {
     pub id: String,

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetUi {
-    /// The address and port, or empty for the loopback address. `None` turns the dashboard off.
+    /// The address and port on which to serve the dashboard, or empty for the loopback address. `None` turns
+    /// the dashboard off.
     pub listen: Option<String>,
     #[serde(default)]
     pub allow_changes: bool,
@@ -16,7 +17,7 @@ pub struct SetUi {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UiStatus {
-    /// `None` if this node cannot read the swarm's settings.
+    /// Whether the dashboard is on. `None` if this node cannot read the swarm's settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_served: Option<bool>,
     pub problem: Option<String>,

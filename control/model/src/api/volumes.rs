@@ -19,12 +19,12 @@ pub struct VolumeInfo {
     pub node: String,
     pub name: String,
     pub driver: Option<String>,
-    /// The Engine's `CreatedAt`. `None` for a plain directory.
+    /// When the volume was created, according to the Engine. `None` for a plain directory.
     pub created: Option<String>,
     pub services: Vec<String>,
-    /// `None` if the node did not measure the volume.
+    /// The volume's size. `None` if the node did not measure it.
     pub bytes: Option<u64>,
-    /// The volume holds data that a move, a fail-over or a restore has retained.
+    /// Whether the volume holds old data that a move, a failover or a restore has kept.
     pub is_retained: bool,
     /// Why the volume cannot move.
     pub failed_precondition: Option<String>,
@@ -41,7 +41,7 @@ pub struct VolumeInfo {
 pub enum ReplicationInfo {
     Standby {
         node: String,
-        /// The last recovery point. `None` until the first transfer is complete.
+        /// The time of the standby's latest snapshot. `None` until the first transfer is complete.
         at: Option<i64>,
         every: i64,
         real_interval: i64,
@@ -56,7 +56,8 @@ pub enum ReplicationInfo {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeRemoved {
-    /// With `?forget=1`, this can be several nodes, separated by commas.
+    /// The node from which the volume was removed. With `?forget=1`, this can be several nodes, separated by
+    /// commas.
     pub node: String,
 }
 

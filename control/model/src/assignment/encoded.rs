@@ -31,7 +31,7 @@ impl EncodedAssignment {
     }
 }
 
-/// Pre-encoded entries for the two sets in [`super::AssignmentChanges`].
+/// Pre-encoded entries for the sets `put` and `removed` of [`super::AssignmentChanges`].
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EncodedChanges {
     pub(super) put: Vec<u8>,

@@ -21,8 +21,8 @@ use crate::volume_move::MoveAssignment;
 use crate::volume_record::{VolumeAssignment, VolumeScanAssignment};
 use crate::volume_replication::{LeaseAssignment, ReplicationAssignment};
 
-/// One message of the assignment stream. If the node's set is not at index `applies_to`, the node starts a
-/// new stream.
+/// One message of the assignment stream. If the node's assignments are not at the index `applies_to`, the
+/// node restarts the stream.
 #[derive(Clone, PartialEq, Message)]
 pub struct AssignmentsMessage {
     #[prost(enumeration = "AssignmentsKind", tag = "1")]
@@ -39,8 +39,9 @@ pub struct AssignmentsMessage {
     /// session.
     #[prost(bytes, tag = "5")]
     pub peers_digest: Vec<u8>,
-    /// Whether the changes of this COMPLETE message apply to [`Assignments::cached_peers`] instead of an
-    /// empty set. The leader sets this if it recognized the node's digest.
+    /// Whether the node keeps its cached peers. The changes of this COMPLETE message then apply to
+    /// [`Assignments::cached_peers`] instead of an empty set. The leader sets this if it recognized the
+    /// node's digest.
     #[prost(bool, tag = "6")]
     pub keeps_peers: bool,
 }
@@ -124,7 +125,7 @@ macro_rules! items {
         }
 
         impl Extend<Assignments> for Assignments {
-            /// If two assignments have the same key, the last one wins.
+            /// Merges other sets into this one. If two assignments have the same key, the last one wins.
             fn extend<T: IntoIterator<Item = Assignments>>(&mut self, others: T) {
                 for other in others {
                     self.swarm = other.swarm.or(self.swarm.take());
@@ -151,7 +152,7 @@ items! {
     tasks: TaskAssignment = "8", |task| task.id.clone();
     /// This node's tasks that have ended and are still in the swarm's history.
     ended: EndedTaskAssignment = "9", |task| task.task_id.clone();
-    /// This node's attachments.
+    /// The network attachments of this node's standalone containers.
     attachments: AttachmentAssignment = "10", |attachment| attachment.id.clone();
     /// Secrets and configs that this node's tasks use.
     payloads: PayloadAssignment = "11", |payload| payload_key(payload.kind(), &payload.id);
@@ -171,11 +172,11 @@ items! {
     /// The backups, restores and other volume jobs that this node should run now.
     volume_jobs: VolumeJobAssignment = "31", |item| item.job.id.clone();
     /// The backup repository (at most one). A node gets it only while it has `volume_jobs` or a volume to
-    /// restore, and never stores it.
+    /// restore, and never writes it to disk.
     repositories: RepositoryAssignment = "33", |repository| repository.location.clone();
     /// The volume replications in which this node is the source or the standby.
     replications: ReplicationAssignment = "34", |replication| replication.id.clone();
-    /// The leases that this node holds or witnesses.
+    /// The volume leases for which this node is the holder or a witness.
     leases: LeaseAssignment = "35", |lease| lease.terms.id.clone();
     /// The volumes on this node, by name.
     volumes: VolumeAssignment = "36", |volume| volume.expected.name.clone();
@@ -202,8 +203,9 @@ impl AssignmentChanges {
             .all(|(_, assignments, encoded)| assignments.is_none() && encoded.is_empty())
     }
 
-    /// Returns the tag, the set and the pre-encoded bytes of both fields. An empty set is returned as `None`,
-    /// because encoding a set makes prost build a default value of every kind.
+    /// Returns the protobuf tag, the set and the pre-encoded bytes, for `put` and for `removed`. An empty set
+    /// is returned as `None`, so that it is not encoded: prost would build a default value of every
+    /// assignment type for it.
     fn fields(&self) -> [(u32, Option<&Assignments>, &[u8]); 2] {
         [
             (1, &self.put, &self.encoded.put),

@@ -29,7 +29,7 @@ pub struct FileTarget {
     /// directory for a config.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// `uid` and `gid` are numbers, but the API has them as strings.
+    /// The id of the user who owns the file. `uid` and `gid` are numbers, but the API has them as strings.
     #[prost(string, tag = "2")]
     #[serde(rename = "UID")]
     pub uid: String,

@@ -58,9 +58,9 @@ struct ModeInput {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct ReplicatedJobInput {
-    /// Defaults to 1.
+    /// The max number of tasks that run at the same time. Defaults to 1.
     max_concurrent: Option<u64>,
-    /// Defaults to `max_concurrent`.
+    /// The number of tasks that must complete. Defaults to `max_concurrent`.
     total_completions: Option<u64>,
 }
 

@@ -33,7 +33,7 @@ pub fn raise(state: &mut ClusterState, at: ApplyContext, c: &RaiseLevel) -> Appl
     Ok(Applied::default())
 }
 
-/// Records the time since which all nodes support the next level. Call this when a node joins, leaves or
+/// Records since when all nodes have supported the next feature level. Call this when a node joins, leaves or
 /// changes its version.
 pub fn track_next_level(state: &mut ClusterState, at: ApplyContext) {
     let is_supported =

@@ -12,7 +12,7 @@ use crate::state::{ClusterState, has_ended};
 /// Imports a service. It passes the same checks as a new service, and gets new virtual IPs.
 pub fn service(state: &mut ClusterState, at: ApplyContext, c: &ImportService) -> ApplyResult {
     let old = &c.service;
-    // The old swarm may have chosen published ports that the spec does not specify.
+    // Keep the published ports that the old swarm chose, even if the spec does not specify them.
     let mut spec = old.spec.clone();
     if let Some(endpoint) = &mut spec.endpoint {
         endpoint.ports.clone_from(&old.ports);

@@ -93,8 +93,8 @@ pub fn requested_vni(spec: &NetworkSpec) -> Result<Option<u32>, Rejection> {
     Ok(all.first().copied())
 }
 
-/// Whether the network has IPv6. Unlike in Docker, an IPv6 subnet is enough, because stack files have no
-/// other way to enable IPv6.
+/// Whether the network has IPv6. Unlike in Docker, listing an IPv6 subnet is enough to enable IPv6, because
+/// stack files have no other way to do so.
 pub fn has_ipv6(spec: &NetworkSpec) -> bool {
     spec.ipv6 || spec.subnets().iter().any(IpamConfig::is_ipv6)
 }

@@ -132,8 +132,10 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> App
 }
 
 /// Makes the named node the only manager. The other managers become workers, and renew their certificates if
-/// they come back. The swarm also gets a new generation number, which invalidates the certificates of any
-/// managers that an old state does not list.
+/// they come back.
+///
+/// The swarm also gets a new generation number. If the state is old, it may not list some later managers. The
+/// new generation invalidates their certificates.
 pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNewCluster) -> ApplyResult {
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));

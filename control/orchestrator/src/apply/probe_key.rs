@@ -9,8 +9,8 @@ use super::context::{ApplyContext, ApplyResult};
 use crate::errors::failed_precondition;
 use crate::state::ClusterState;
 
-/// Records that a departed node knows the probe keys. The leader generates the new key, because `apply`
-/// cannot use random numbers.
+/// Records that the probe keys must be replaced, because a node that knows them has left. The leader
+/// generates the new key later, because `apply` cannot use random numbers.
 pub fn mark_exposed(state: &mut ClusterState) {
     if let Some(cluster) = &mut state.cluster {
         Arc::make_mut(cluster).is_probe_key_exposed = true;

@@ -20,10 +20,10 @@ use crate::network::ports::check_port_limit;
 use crate::secret_config::check_references;
 use crate::state::*;
 
-/// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if it
-/// has the capacity.
+/// Log2 of the number of rows in a published service's load-balancing table. A node stores the table only if
+/// it has space for it.
 const ROWS_LOG2: u32 = 12;
-/// Selects 64-bit rendezvous hashing of the task id.
+/// The id of the algorithm that fills the load-balancing table: 64-bit rendezvous hashing of the task id.
 const ROWS_ALGORITHM: u32 = 1;
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> ApplyResult {
@@ -158,9 +158,9 @@ fn quarantine_vips(state: &mut ClusterState, at: ApplyContext, old: &Service, ne
     }
 }
 
-/// Rolls the service back to its previous spec. The result has the update status of `next`. The failed spec
-/// is dropped, so nobody can roll back to it. If the rollback is impossible, for example because a network
-/// was removed, the update is paused.
+/// Returns the service rolled back to its previous spec, with the update status of `next`. The failed spec is
+/// dropped, so nobody can roll back to it. If the rollback is impossible, for example because a network was
+/// removed, the update is paused instead.
 pub(super) fn roll_back(state: &mut ClusterState, at: ApplyContext, old: &Service, next: Service) -> Service {
     let spec = old.previous_spec.clone();
     let spec = spec.ok_or_else(|| failed_precondition("no previous spec is available"));
@@ -208,8 +208,8 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveService) -> 
     Ok(Applied::default())
 }
 
-/// Saves the spec of a removed gateway. The spec holds its settings, middlewares and allow list. A gateway
-/// that is enabled again without them would expose routes.
+/// Saves the spec of a removed gateway, which holds its settings, middlewares and allow list. If the gateway
+/// were enabled again without them, it would expose routes.
 fn save_gateway(state: &mut ClusterState, spec: Option<&ServiceSpec>) {
     if let Some(cluster) = &mut state.cluster {
         Arc::make_mut(cluster).saved_gateway = spec.cloned().map(Box::new);

@@ -26,21 +26,21 @@ const ERR_NO_ADDRESS: &str = "could not find an available IP";
 
 /// Lookup tables for applying the steps of a plan.
 struct PlanContext {
-    /// The state before the first step that needed these tables. All tables are built from this state.
+    /// The state from which all these tables are built. It is captured when a step first needs them.
     before: ClusterState,
     addresses: AddressAllocator,
-    /// Keyed by service id. Filled lazily, when a step needs the service.
+    /// The slots of each service, by service id. Filled lazily, when a step needs the service.
     services: BTreeMap<String, Slots>,
 }
 
-/// The occupancy and data locations of one service's slots.
+/// Tracks which slots of one service are occupied, and which nodes have their data.
 struct Slots {
     /// The number of tasks that should run, keyed by (slot, node id). The node id is set only for tasks
     /// without a slot.
     live: BTreeMap<(u64, String), usize>,
     /// The id of the node that holds a slot's local volumes.
     data_nodes: BTreeMap<u64, String>,
-    /// The service's name and labels from the first new task. Later tasks share this allocation.
+    /// The service's name and labels. They are allocated for the first new task, and later tasks share them.
     annotations: Option<Shared<Annotations>>,
 }
 
@@ -348,7 +348,8 @@ pub(super) fn disconnect_gateway(state: &mut ClusterState, at: ApplyContext, net
 
 fn assign(state: &mut ClusterState, at: ApplyContext, step: &AssignTask) {
     let found = state.nodes.get(&step.node_id).zip(state.tasks.get(&step.id));
-    // An earlier step of the same plan may have placed a volume that this task shares.
+    // Check the node again: an earlier step of this plan may have placed one of the task's volumes on another
+    // node.
     let is_eligible = found.is_some_and(|(node, task)| {
         node.state() == NodeState::Ready
             && imported_services::is_available(state, node, task)
@@ -446,7 +447,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         let container = task.status.container.take();
         task.status = reported.clone();
         task.status.container = task.status.container.or(container);
-        // The flag is stored on the task, because later reports replace the status.
+        // Move `is_data_elsewhere` from the status to the task, because later reports replace the status.
         let is_data_elsewhere = std::mem::take(&mut task.status.is_data_elsewhere);
         if reported.state == TaskState::Running as i32 && task.ran_at == 0 {
             task.ran_at = at.now;

@@ -147,8 +147,8 @@ pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelVolumeJob) -
     Ok(Applied::default())
 }
 
-/// Fails all open jobs. A manager that was restored from old data must not repeat a volume restore that
-/// finished long ago.
+/// Fails all unfinished jobs after a manager was restored from old data. Otherwise that manager could repeat
+/// a volume restore that finished long ago.
 pub fn abandon(state: &mut ClusterState, at: ApplyContext) {
     fail_all(state, at, VolumeJobPhase::Swapping, "the swarm was restored");
 }
@@ -219,7 +219,8 @@ fn advance(
 }
 
 fn record_backup(record: &mut VolumeRecord, at: ApplyContext, job: &VolumeJob) {
-    // Ignore the backup if the job read data that no longer belongs to the volume.
+    // Ignore the backup if the volume's data was replaced after the job was created, or is not stored on the
+    // node.
     if record.since > job.created_at || record.state() == VolumeState::External {
         return;
     }

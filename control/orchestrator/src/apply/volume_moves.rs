@@ -1,6 +1,6 @@
-//! Stores volume moves, their phases and the nodes' reports. `plan/volume_moves.rs` makes the decisions. This
-//! module checks again that no writer is left before the final pass, and that the transfer is complete before
-//! the move is committed.
+//! Stores volume moves, their phases and the nodes' reports. `plan/volume_moves.rs` makes the decisions, and
+//! this module rechecks two of their conditions. No task may still write when the last changes are sent, and
+//! the transfer must be complete before the move is committed.
 
 use std::sync::Arc;
 
@@ -126,7 +126,8 @@ pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelMove) -> App
     Ok(Applied::default())
 }
 
-/// Fails all undecided moves. A manager that was restored from old data cannot know their progress.
+/// Fails all unfinished moves after a manager was restored from old data, because it cannot know their
+/// progress.
 pub fn abandon(state: &mut ClusterState, at: ApplyContext) {
     let ids: Vec<String> = state.volume_moves.keys().cloned().collect();
     for id in ids {

@@ -1,6 +1,6 @@
 //! Stores volume records. `volume_data/records.rs` has the rules.
 //!
-//! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `operator.rs` applies operator
+//! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `operator.rs` applies users'
 //! commands. All of them change records through `generation.rs`.
 
 pub mod generation;

@@ -14,10 +14,12 @@ use crate::state::ClusterState;
 use crate::volume::replication::{failover, policy};
 use crate::volume_data::local;
 
-/// Enough for one recovery point per minute for a day, plus a margin.
+/// The max number of recovery points that are stored per replication: one per minute for a day, plus a
+/// margin.
 const MAX_RECOVERY_POINTS: usize = 1500;
 
-/// Sets the swarm's replication interval. An interval of 0 expires all replications that no label requests.
+/// Sets the swarm's default replication interval. With an interval of 0, all replications expire, except
+/// those that a label requests.
 pub fn set_interval(state: &mut ClusterState, at: ApplyContext, c: &SetReplicationInterval) -> ApplyResult {
     state.replication_interval = c.interval;
     if c.interval == 0 {
@@ -73,7 +75,7 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanReplication) -> 
             })
         };
         if requested.recovery_point.is_some() && requested.volumes.iter().all(is_free) {
-            // A refusal changes nothing, and the leader proposes the fail-over again.
+            // Ignore a refusal: it changes nothing, and the leader proposes the failover again.
             drop(volume_moves::start(
                 state,
                 at,
@@ -154,8 +156,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportReplication)
         // The standby node has not checked its data yet.
         replication.standby.error.clone_from(&c.status.error);
     } else if replication.to == c.node_id {
-        // A standby with a future timestamp would never count as stale, and would displace all other
-        // standbys.
+        // Clamp the time to the present. A standby with a future timestamp would never count as stale, and
+        // would always be preferred over other standbys.
         let newest = c.status.at.clamp(0, at.now.max(0));
         if replication.is_complete() && newest > replication.standby.at {
             replication.actual_interval = newest - replication.standby.at;
@@ -223,8 +225,8 @@ pub fn report_lease(state: &mut ClusterState, at: ApplyContext, c: &ReportLease)
     Ok(Applied::default())
 }
 
-/// Removes all leases that are not lost. A manager that was restored from old data may have stale epochs and
-/// votes. The leader then creates new leases.
+/// Removes all leases after a manager was restored from old data, because their epochs and votes may be
+/// stale. Lost leases, whose standby has taken over, are kept. The leader then creates new leases.
 pub fn abandon(state: &mut ClusterState) {
     state.volume_leases.retain(|_, lease| lease.is_lost);
 }

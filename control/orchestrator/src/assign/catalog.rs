@@ -21,21 +21,22 @@ use crate::{assign, gateway, secret_config};
 #[derive(Default)]
 pub struct Catalog {
     state: ClusterState,
-    /// Incremented by every update. A view is current if no later revision has changed anything for its node.
+    /// The catalog's version, which every update increments. A view is current if no later revision has
+    /// changed anything for its node.
     revision: u64,
     /// The last revision that changed something for all nodes.
     mod_revision: u64,
     released: BTreeSet<String>,
-    /// The Raft index of each withdrawal, by task id.
+    /// The Raft index at which each task was withdrawn from DNS and load balancing, by task id.
     withdrawn: BTreeMap<String, u64>,
     swarm: SwarmAssignment,
     peers: Peers,
-    /// The peers in the first state that the catalog saw. The previous leader has probably sent these to the
-    /// nodes.
+    /// The peer assignments from the first state that the catalog saw. The previous leader has probably sent
+    /// these to the nodes.
     initial_peers: Option<Peers>,
     published: Records<EncodedAssignment>,
     common: Arc<Assignments>,
-    /// Empty while no node runs the gateway.
+    /// The assignments for nodes that run the gateway. Empty while no node runs it.
     gateway: Arc<Assignments>,
     networks: Records<NetworkAssignments>,
     hosts: SharedMap<String, NodeEntry>,
@@ -56,11 +57,11 @@ struct NodeEntry {
 #[derive(Default)]
 struct DirtySet {
     all_nodes: bool,
-    /// The nodes that host these networks need an update.
+    /// The ids of the networks whose nodes need an update.
     networks: BTreeSet<String>,
-    /// These nodes may need different networks, secrets, configs or attachments now.
+    /// The ids of the nodes that may now need different networks, secrets, configs or attachments.
     hosts: BTreeSet<String>,
-    /// The published-port assignments of these services are stale.
+    /// The ids of the services whose published-port assignments are stale.
     services: BTreeSet<String>,
 }
 
@@ -76,7 +77,7 @@ fn set<T: PartialEq>(records: &mut Records<T>, id: &str, value: Option<T>) -> bo
     true
 }
 
-/// Replaces the shared assignments if they differ. Returns whether they did.
+/// Replaces `shared` with `assignments` if the two differ. Returns whether they differed.
 fn replace(shared: &mut Arc<Assignments>, assignments: Assignments) -> bool {
     let differs = **shared != assignments;
     if differs {
@@ -168,8 +169,8 @@ impl Catalog {
         }
     }
 
-    /// Returns a view of the peers that a node with this digest has cached ([`Assignments::cached_peers`]).
-    /// Returns `None` if the catalog does not recognize the digest.
+    /// Returns a view of the peer assignments that a node has cached, identified by their `digest`
+    /// ([`Assignments::cached_peers`]). Returns `None` if the catalog does not recognize the digest.
     pub fn cached_peers(&self, digest: &[u8]) -> Option<View> {
         let mut candidates = [&self.peers].into_iter().chain(&self.initial_peers);
         Some(View {
@@ -365,8 +366,9 @@ impl Catalog {
         }
     }
 
-    /// Adds a task to the network counts of its node (`delta` is 1), or removes it (-1). If the task needs
-    /// more than networks, [`Catalog::update_host`] does the work instead.
+    /// Updates the per-network task counts of the task's node. `delta` is 1 for an added task and -1 for a
+    /// removed task. If the task has secrets or configs or runs the gateway, the node is marked for
+    /// [`Catalog::update_host`] instead.
     fn count_task(&mut self, task: &Task, delta: isize, dirty: &mut DirtySet) {
         let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
             return;

@@ -1,5 +1,6 @@
-//! The assignments that describe every node to every other node. Their total size is quadratic in the number
-//! of nodes, so a new leader does not resend them to a node that presents their digest.
+//! The peer assignments, which describe every node to every other node. Their total size is quadratic in the
+//! number of nodes. A node therefore sends a digest of the peers that it has cached, and a new leader does
+//! not resend them if the digest matches.
 
 use std::ops::Deref;
 use std::sync::Arc;

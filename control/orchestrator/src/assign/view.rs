@@ -15,9 +15,9 @@ pub(super) struct NetworkAssignments {
     pub id: String,
     pub is_encrypted: bool,
     pub network: EncodedAssignment,
-    /// Keyed by service id.
+    /// The assignments of the services on the network, by service id.
     pub services: Records<EncodedAssignment>,
-    /// Keyed by the id of the task or attachment.
+    /// The assignments of the network's endpoints, by the id of their task or attachment.
     pub endpoints: Records<EncodedAssignment>,
     /// The ids of the nodes that host the network.
     pub hosts: Records<()>,
@@ -35,7 +35,7 @@ impl NetworkAssignments {
 pub(super) struct NodeAssignments {
     pub tasks: Records<EncodedAssignment>,
     pub ended: Records<EncodedAssignment>,
-    /// See [`super::dependencies`].
+    /// The secrets, configs and attachments that the node needs. See [`super::dependencies`].
     pub dependencies: Arc<Assignments>,
 }
 
@@ -47,7 +47,7 @@ pub struct View {
     pub(super) swarm: Option<SwarmAssignment>,
     pub(super) peers: Peers,
     pub(super) published: Records<EncodedAssignment>,
-    /// Ordered by id.
+    /// The assignments of the node's networks, ordered by network id.
     pub(super) networks: Vec<Arc<NetworkAssignments>>,
     pub(super) node: NodeAssignments,
     pub(super) common: Arc<Assignments>,
@@ -120,8 +120,8 @@ impl View {
         self.swarm.as_ref().is_some_and(|swarm| swarm.mesh_encrypted)
     }
 
-    /// Returns a function that selects the form of a peer that this view's node receives: with or without
-    /// keys.
+    /// Returns a function that picks which form of a peer assignment this view's node receives: with or
+    /// without WireGuard keys.
     fn peer_selector<'a>(&'a self) -> impl Fn(&str, &'a Peer) -> &'a EncodedAssignment {
         let partners: Vec<_> = self
             .networks

@@ -10,7 +10,8 @@ use crate::apply::network::{has_ipv6, requested_vni};
 use crate::errors::invalid;
 use crate::{ipam, validate};
 
-/// The minimum MTU of IPv4 (RFC 791) and of IPv6 (RFC 8200), each plus 50 bytes for the outer headers.
+/// The smallest MTUs that a network may have. Each is the minimum MTU of IPv4 (RFC 791) or IPv6 (RFC 8200),
+/// plus 50 bytes for the outer headers.
 const MIN_MTU: u32 = 68 + 50;
 const MIN_MTU_V6: u32 = 1280 + 50;
 

@@ -1,4 +1,5 @@
-//! Binds the names in route labels to the stack in which they have resolved.
+//! Binds a name in a service's route labels to the service's own stack, once the name has resolved there. A
+//! bound name is never looked up in another stack.
 //!
 //! A host name, middleware or load balancer is looked up in its own stack first, and then in other stacks.
 //! Without a binding, removing a stack's `auth` service would hand its authentication to any other stack's
@@ -14,7 +15,8 @@ use super::hosts::{hostname_of, hosts_in_labels, name_splits, stack_of};
 use super::{exports_middlewares, is_exposed, is_gateway, is_strict};
 use crate::state::{By, ClusterState, networks_of};
 
-/// The max length of a DNS name, with its final dot. Each dot in a name adds a key to the index.
+/// The max length of a host name, including its final dot, as in DNS. The limit matters because each dot in a
+/// name adds a key to the index of services.
 const MAX_HOST_NAME_LEN: usize = 254;
 
 /// Updates the bindings after the service `id` was created or got a new spec.
@@ -48,7 +50,8 @@ pub fn update(state: &mut ClusterState, id: &str) {
     }
 }
 
-/// The keys of a service in the index [`By::Defines`].
+/// Returns the host names, middlewares and load balancers that a service defines. They are its keys in the
+/// index [`By::Defines`].
 pub fn defined_keys(spec: &ServiceSpec) -> BTreeSet<String> {
     let aliases = networks_of(spec).iter().flat_map(|network| &network.aliases);
     let hosts = aliases
@@ -58,7 +61,8 @@ pub fn defined_keys(spec: &ServiceSpec) -> BTreeSet<String> {
     hosts.chain(definitions(spec).map(|(_, name)| name)).collect()
 }
 
-/// The keys of a service in the index [`By::RefersTo`].
+/// Returns the names that a service's route labels may refer to. They are its keys in the index
+/// [`By::RefersTo`].
 pub fn referenced_keys(spec: &ServiceSpec) -> BTreeSet<String> {
     references(spec)
         .iter()
@@ -67,8 +71,8 @@ pub fn referenced_keys(spec: &ServiceSpec) -> BTreeSet<String> {
         .collect()
 }
 
-/// Computes the service's bound names. The bindings of the previous spec are kept for a rollback. A new
-/// service inherits the bindings of its stack.
+/// Returns the names in the service's route labels that are bound to its stack. Names in the previous spec
+/// stay bound, in case of a rollback. A new service inherits the bindings of its stack.
 fn bindings(state: &ClusterState, service: &Service) -> Vec<RouteName> {
     if is_gateway(&service.spec) {
         return Vec::new();
@@ -89,7 +93,8 @@ fn bindings(state: &ClusterState, service: &Service) -> Vec<RouteName> {
     names.into_iter().filter(is_bound).collect()
 }
 
-/// Whether `name` in the labels of `user` resolves to `owner` before any other stack is searched.
+/// Whether the service `owner` defines `name`, which the labels of the service `user` refer to. Only
+/// definitions that take precedence over other stacks count.
 fn provides(state: &ClusterState, owner: &Service, user: &Service, name: &RouteName) -> bool {
     let (bare, provider) = split_provider(&name.name);
     let is_defined =
@@ -131,7 +136,7 @@ fn is_same_stack(left: &Service, right: &Service) -> bool {
     stack_of(&left.spec) == stack_of(&right.spec)
 }
 
-/// Returns the defined names that a reference may resolve to.
+/// Returns the keys in [`By::Defines`] under which a definition of `name` may be found.
 fn keys(name: &RouteName) -> Vec<&str> {
     match name.kind() {
         Host => name_splits(&name.name)

@@ -100,8 +100,8 @@ impl<'a> HostIndex<'a> {
         hosts.collect()
     }
 
-    /// Finds a service by its full name, ignoring aliases. `source_networks` and `stack` belong to the
-    /// labelled service.
+    /// Finds a service by its full name, ignoring aliases. `source_networks` and `stack` are those of the
+    /// labelled service, whose label contains the name.
     ///
     /// The found service may be on any network. In two cases, however, it must be on one of the
     /// `source_networks`:
@@ -136,8 +136,8 @@ impl<'a> HostIndex<'a> {
         })
     }
 
-    /// Resolves a name that is bound to the stack of `service` but is not on its networks. Returns `None` if
-    /// the name is not bound.
+    /// Resolves a name that was not found on the networks of `service`, and that is bound to its stack
+    /// (`bindings.rs`). Returns `None` if the name is not bound.
     fn find_bound(&self, name: &str, source_networks: &[&str], service: &Service) -> Option<HostResolution> {
         let mut bound = service.bound_names.iter();
         bound.find(|bound| bound.kind() == RouteNameKind::Host && bound.name == name)?;

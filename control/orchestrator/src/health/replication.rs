@@ -12,7 +12,7 @@ use crate::volume::replication::{failover, lease};
 
 /// Problems with an initial sync or a new lease are reported only after this time.
 const GRACE_PERIOD: Nanos = 120 * SECOND;
-/// Data that a failover has left behind is reported for this long.
+/// After a failover, the newer data that remains on the old node is reported for this long.
 const RETAINED_NOTICE_PERIOD: Nanos = 7 * 24 * 3600 * SECOND;
 
 /// Returns the findings, each with the object that it concerns. `now` is in nanoseconds.
@@ -76,7 +76,7 @@ fn standby_is_stale(state: &ClusterState, group: &ConsistencyGroup, now: Timesta
             format!("{subject} has no copy, because the label {NODES} allows no other ready node")
         }
         None => format!("{subject} has no copy, because no other node is ready"),
-        // An initial sync may take hours.
+        // Report an initial sync only if it has stalled, because it may take hours.
         Some(replication) if !replication.is_complete() && now - replication.created_at > GRACE_PERIOD => {
             format!("{subject} has no copy yet: {}", stall_reason(state, replication)?)
         }

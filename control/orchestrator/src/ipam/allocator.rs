@@ -79,8 +79,7 @@ impl NetworkAddresses {
                 .collect(),
             ..NetworkAddresses::default()
         };
-        // Recently freed addresses are added last, because an address that has already been reused must count
-        // as in use.
+        // Add the quarantined addresses last, because one that has already been reused must count as in use.
         for (address, entry) in state
             .quarantined
             .in_network(network_id)

@@ -6,7 +6,7 @@ use super::value::Type::{self, *};
 
 #[derive(Debug)]
 pub struct Label {
-    /// The key. A final `*` stands for a name and an option, which the gateway checks.
+    /// The label's key. A final `*` stands for a `NAME.OPTION` suffix, which the gateway checks.
     pub name: &'static str,
     pub scopes: &'static [Scope],
     pub value: Type,
@@ -83,7 +83,8 @@ pub const LABELS: &[Label] = &[
         "Which nodes may [store a copy](../guides/volume-replication.md#choose-the-standby-nodes)"),
     label("skep.volume.replication-pause", &[Service], Duration("1ms", "10m"), &[], "`1s`",
         "How long a copy may [freeze the task](volume-operations.md#how-data-is-copied)"),
-    // Tasks freeze 10 s before a failover, and an agent must be able to restart in the remaining time.
+    // The minimum is 20 s because tasks freeze 10 s before a failover, and an agent must be able to restart
+    // before they do.
     label("skep.volume.failover", &[Service], Duration("20s", "24h"), &["never"], "`never`",
         "When the copy [takes over by itself](../guides/volume-replication.md#automatic-failover)"),
     label("skep.cron.schedule", &[Service], Schedule, &[], "the service runs at once",

@@ -7,7 +7,7 @@ use skep_model::*;
 
 use crate::gateway;
 
-/// A service label whose value is `client` or `none`.
+/// A service label that sets the affinity. Its value is `client` or `none`.
 pub const LABEL: &str = "skep.ingress.affinity";
 /// This label on the gateway service lists the proxies in front of the gateway.
 const TRUSTED_IPS_LABEL: &str = "skep.gateway.trusted-ips";
@@ -20,14 +20,14 @@ fn parse(text: &str) -> Option<bool> {
     }
 }
 
-/// All clients behind a proxy share the proxy's address. Affinity would send them all to one gateway task and
-/// might overload it.
+/// Whether the gateway is behind a proxy. All clients then share the proxy's address, so affinity would send
+/// them all to one gateway task and might overload it.
 fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
     let mut labels = spec.labels.iter();
     labels.any(|(key, value)| key.eq_ignore_ascii_case(TRUSTED_IPS_LABEL) && !value.trim().is_empty())
 }
 
-/// Whether the client's address alone selects the task.
+/// Whether the service has client affinity, so that the client's address alone selects the task.
 pub fn is_by_client(spec: &ServiceSpec) -> bool {
     let requested = spec.labels.get(LABEL).and_then(|text| parse(text));
     requested.unwrap_or_else(|| gateway::is_gateway(spec) && !is_behind_a_proxy(spec))

@@ -10,7 +10,7 @@ use crate::errors::{failed_precondition, invalid, refuse};
 use crate::labels;
 use crate::state::{ClusterState, uses_ingress};
 
-/// This label can be set on a service or on the swarm.
+/// The label that lists the networks which may connect. It can be set on a service or on the swarm.
 pub const LABEL: &str = "skep.ingress.allow";
 /// A service with this label keeps its [`LABEL`] when a deployment omits it. `skep migrate` sets both labels.
 pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
@@ -18,9 +18,9 @@ pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
 pub const ALL: &str = "all";
 /// The maximum number of networks in all labels together. The data plane can hold twice as many.
 const MAX_NETWORKS: usize = 65_536;
-/// The limit on this product: (networks in the default list) × (services that use the list). The product
-/// matters because nodes get one copy of the list per service. At this limit, the message to a node is 20 MB.
-/// The maximum message size is 64 MB.
+/// The max total size of all copies of the default list, counted in networks. Nodes get one copy for each
+/// service that uses the list. At this limit, the message to a node is 20 MB. The maximum message size is 64
+/// MB.
 const MAX_DEFAULT_ENTRIES: usize = 1_000_000;
 
 /// Parses the networks in a label. An empty list means that everybody may connect. The error names the
@@ -140,7 +140,7 @@ pub fn service_overrides(state: &ClusterState) -> Vec<ServiceAllowList<'_>> {
     let services = state.services.values().filter_map(|service| {
         Some(ServiceAllowList {
             service: &service.spec.name,
-            // `apply` stores no invalid label.
+            // Parsing cannot fail, because `apply` refuses an invalid label.
             networks: parse_label(&service.spec.labels)?.ok()?,
         })
     });

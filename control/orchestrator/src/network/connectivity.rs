@@ -48,9 +48,9 @@ pub fn neighbours(local: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     near.filter(|node| *node != local).collect()
 }
 
-/// Returns each ready node whose `is_isolated` flag must change, with the new value. `reports` has one entry
-/// for each reporting node, by id. The entry lists the indexes of the unreachable nodes. A node's flag
-/// changes only after test results are known for at least half of its [`test_peers`].
+/// Returns each ready node whose `is_isolated` flag must change, with the new value. `reports` maps the id of
+/// each reporting node to the indexes of the nodes that it cannot reach. A node's flag changes only after
+/// test results are known for at least half of its [`test_peers`].
 pub fn cut_off_changes(
     state: &ClusterState,
     reports: &BTreeMap<String, BTreeSet<u32>>,

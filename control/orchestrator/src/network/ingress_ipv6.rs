@@ -13,11 +13,12 @@ use skep_model::{Address, IpamConfig, Service, v4, v6};
 use crate::labels;
 use crate::state::ClusterState;
 
-/// This label can be set on a service. On the swarm, it sets the default for all services.
+/// The label that enables IPv6 for a service's published ports. On the swarm, it sets the default for all
+/// services.
 pub const LABEL: &str = "skep.ingress.ipv6";
 
-/// The subnet of derived addresses. All swarms use the same unique local prefix, because these addresses
-/// never leave their node.
+/// The subnet of the IPv6 addresses that are derived from tasks' IPv4 addresses. All swarms use the same
+/// unique local prefix, because these addresses never leave their node.
 pub const SUBNET: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0x6b65, 0x7000, 0, 0, 0, 0, 0), 96);
 pub const GATEWAY: Ipv6Addr = derive(Ipv4Addr::new(0, 0, 0, 1));
 
@@ -45,7 +46,8 @@ pub fn is_enabled(state: &ClusterState, service: &Service) -> bool {
     }
 }
 
-/// Returns a task's addresses on the ingress network, with the derived address if the network has no IPv6.
+/// Returns a task's addresses on the ingress network. If the network has no IPv6, adds an IPv6 address that
+/// is derived from the IPv4 address.
 pub fn dual_stack(addresses: &[Address]) -> Vec<Address> {
     let derived = v4(addresses).filter(|_| v6(addresses).is_none()).map(derive);
     let derived = derived.map(|address| IpNet::V6(address.into()).into());

@@ -1,5 +1,6 @@
-//! Reads the label `skep.network.sources`: the networks that a container routes for without masquerading,
-//! such as the clients of a VPN. The data plane applies it in `ebpf/programs/src/bin/datapath/routed.rs`.
+//! Reads the label `skep.network.sources`, which lets a container act as a router, such as a VPN server. The
+//! label lists the networks whose packets the container forwards without masquerading. The data plane applies
+//! it in `ebpf/programs/src/bin/datapath/routed.rs`.
 
 use std::net::Ipv4Addr;
 
@@ -10,9 +11,10 @@ use crate::errors::invalid;
 use crate::labels::parse_networks;
 use crate::state::{ClusterState, node_name};
 
-/// This label can be set on a service or on a plain container.
+/// The label that lists the networks which a container routes for. It can be set on a service or on a plain
+/// container.
 pub const LABEL: &str = "skep.network.sources";
-/// The data plane holds at most this many networks per endpoint.
+/// The max number of networks in the label. The data plane holds at most this many per endpoint.
 pub const MAX_NETWORKS: usize = 16;
 /// Ranges that are not allowed as sources (RFC 6890): "this network", loopback, link-local (which contains
 /// the resolver's address), and everything from multicast upwards.
@@ -72,8 +74,8 @@ pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>
     Ok(sources)
 }
 
-/// Checks a service's label. An unchanged label is always accepted, so that an overlapping network that was
-/// created later does not block updates. Nodes report such an overlap.
+/// Checks a service's [`LABEL`]. An unchanged label is always accepted, even if it overlaps a network that
+/// was created later, so that updates are not blocked. Nodes report such an overlap.
 pub fn check_service(
     state: &ClusterState,
     spec: &ServiceSpec,

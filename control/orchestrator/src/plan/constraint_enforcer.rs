@@ -18,8 +18,8 @@ use crate::volume_data::local;
 /// The resources that an active node has left. The reservations of its tasks are subtracted in order, oldest
 /// task first.
 struct FreeResources {
-    /// The free CPU (in nanoseconds per second) and free memory (in bytes). `None` until the node's Engine
-    /// has reported its capacity.
+    /// The free CPU (in billionths of a core) and free memory (in bytes). `None` until the node's Engine has
+    /// reported its capacity.
     capacity: Option<(i64, i64)>,
     generic: ResourcePool,
 }

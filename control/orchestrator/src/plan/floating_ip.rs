@@ -21,8 +21,8 @@ const MAX_OBSERVERS: usize = 7;
 struct Ranking<'a> {
     address: &'a FloatingIp,
     candidates: Candidates<'a>,
-    /// If set, the address is not moved for balance. Either a user chose the address's node, or a move would
-    /// break connections.
+    /// Whether the address must not be moved to balance the nodes. Either a user chose the address's node, or
+    /// a move would break connections.
     is_sticky: bool,
     owners: Vec<u32>,
 }
@@ -93,9 +93,9 @@ fn spread(ranked: &[Ranking]) -> Vec<Option<u32>> {
     primaries
 }
 
-/// Balances the addresses. An address moves if an eligible node has at least two fewer addresses than the
-/// current node. Prefers an address that moves anyway, then the newest address. Each move narrows the gap
-/// between two nodes, so the loop ends.
+/// Balances the addresses over the nodes. An address moves if an eligible node has at least two fewer
+/// addresses than its current node. An address that has to move anyway is chosen first, then the newest
+/// address. Each move narrows the gap between two nodes, so the loop ends.
 fn balance(ranked: &[Ranking], primaries: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
         let load_of = |node: u32| load.get(&node).copied().unwrap_or(0);
@@ -128,8 +128,8 @@ impl Ranking<'_> {
         self.candidates.all.iter().any(|n| n.index == node)
     }
 
-    /// Returns the highest-ranked node that is still eligible to be first. Under the current ranking, that
-    /// node is the address's active node.
+    /// Returns the address's active node under the current ranking: the highest-ranked owner that is still
+    /// eligible for first place.
     fn current_primary(&self) -> Option<u32> {
         let mut owners = self.address.owners.iter().copied();
         owners.find(|owner| self.may_be_first(*owner))
@@ -140,8 +140,8 @@ impl Ranking<'_> {
         nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
     }
 
-    /// Starts the new ranking with `first`, and appends the old owners in order. Owners that may be first
-    /// come before the others.
+    /// Starts the new ranking with `first`, and appends the old owners in order. Owners that are eligible for
+    /// first place come before the others.
     fn keep_owners(&mut self, first: Option<u32>) {
         let previous = self.address.owners.iter().copied();
         let (preferred, others): (Vec<u32>, Vec<u32>) = previous
@@ -150,9 +150,9 @@ impl Ranking<'_> {
         self.owners = first.into_iter().chain(preferred).chain(others).collect();
     }
 
-    /// Appends the remaining candidates to the ranking. Nodes that may be ranked first precede the others.
-    /// The second node takes over when the first node dies. So addresses with the same first node get
-    /// different second nodes, if possible.
+    /// Appends the remaining candidates to the ranking. Nodes that are eligible for first place come before
+    /// the others. Addresses with the same first node get different second nodes if possible, so that they
+    /// spread out when the first node dies.
     fn append_candidates(&mut self, secondary_counts: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;

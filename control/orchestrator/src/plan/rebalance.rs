@@ -98,7 +98,7 @@ fn is_stable<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<
 /// A branch in the tree that placement preferences form. The swarm's nodes are the leaves of that tree.
 #[derive(Default)]
 struct Branch<'a> {
-    /// The number of tasks in the least crowded sub-branch that has capacity for another task.
+    /// The number of tasks in the least crowded sub-branch, among those that can take another task.
     min: Option<usize>,
     /// The number of tasks in the most crowded sub-branch, and that sub-branch's name.
     max: Option<(usize, &'a str)>,

@@ -63,8 +63,8 @@ pub fn should_restart(task: &Task, slot: &[&Task]) -> bool {
     (restarted.count() as u64) < max_attempts
 }
 
-/// Whether `task` counts as an earlier restart attempt for `other`. It does if it failed and has the same
-/// spec and job run.
+/// Whether `task` counts toward the restart attempts of `other`. That is the case if `task` failed, and both
+/// have the same spec version and job run.
 pub fn is_attempt(task: &Task, other: &Task) -> bool {
     let is_same = task.spec_version == other.spec_version && task.job_iteration == other.job_iteration;
     is_same && is_counted(task)

@@ -34,7 +34,8 @@ pub(super) fn schedule<'a>(
     if pending.is_empty() {
         return;
     }
-    // Imported tasks that are pinned go first, so that other tasks do not take the resources of their nodes.
+    // Schedule first the imported tasks that are pinned to their old nodes, so that other tasks do not take
+    // the resources there.
     let is_unpinned = |task: &Task| imported_services::pinned_node(round.state, task).is_none();
     pending.sort_by_cached_key(|t| (is_unpinned(t), t.meta.created_at, &t.service_id, t.slot, &t.id));
     let mut loads = loads.updated(round.state);
@@ -92,9 +93,9 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
     groups
 }
 
-/// Fast path: tries to find nodes for `count` tasks without scanning all nodes. A node with no tasks and no
-/// failures of the service outranks all others, but only until it gets a task. So the least loaded of these
-/// nodes get one task each.
+/// Fast path: tries to find nodes for `count` tasks without scanning all nodes. The best nodes are those on
+/// which the service has neither tasks nor recent failures. Such a node loses that advantage with its first
+/// task, so the least loaded of these nodes get one task each.
 fn fast_path_nodes<'a>(
     state: &'a ClusterState,
     filters: &TaskFilters,
@@ -196,9 +197,9 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
     }
 }
 
-/// Whether the task would start immediately, next to a predecessor that has not stopped yet. This happens
+/// Whether the task would share its data with a predecessor that is still running on the node. This happens
 /// when a node returns with the old task still running, or when a stack is redeployed right after its
-/// removal. A READY task already waits (`restart.rs`).
+/// removal. False for a READY task, which waits for its predecessor anyway (`restart.rs`).
 fn would_share_data(state: &ClusterState, task: &Task, node_id: &str) -> bool {
     let is_predecessor = |old: &Task| {
         let is_same_slot = old.slot == task.slot && old.service.name == task.service.name;

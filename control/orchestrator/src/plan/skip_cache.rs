@@ -10,7 +10,8 @@ use super::round::{MAX_STEPS_PER_ROUND, Plan};
 use crate::scheduler::loads::Loads;
 use crate::state::{By, ClusterState};
 
-/// The last state that was planned completely, and the services that had work in that state.
+/// Remembers which services the planner may skip. Holds the last state that was planned completely, and the
+/// services that needed work in that state.
 #[derive(Clone, Debug, Default)]
 pub struct SkipCache {
     state: Option<Arc<ClusterState>>,
@@ -35,7 +36,7 @@ impl SkipCache {
     }
 
     /// Records that `plan` was made from `state`. Services without a step in the plan are skipped from now
-    /// on. Skipping cannot wait for an empty plan, because a busy swarm never has one.
+    /// on, even if other services have steps. A busy swarm never has an empty plan.
     pub fn record(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         self.loads = self.loads.updated(&state);
         let actions = || plan.steps.iter().filter_map(|step| step.action.as_ref());
@@ -53,8 +54,9 @@ impl SkipCache {
         self.state = Some(state);
     }
 
-    /// Whether a node may still be overbooked after this step. `constraint_enforcer.rs` adds up a node's
-    /// reservations only after a node has changed, and it ignores the tasks that the same round starts.
+    /// Whether a node's reservations must be added up again after this step, because the node may still be
+    /// overbooked. `constraint_enforcer.rs` adds them up only after a node has changed, and ignores the tasks
+    /// that the same round starts.
     fn needs_recount(&self, state: &ClusterState, action: &TaskAction) -> bool {
         let has_changed = |node: &Arc<Node>| {
             let before = self.state.as_ref().and_then(|before| before.nodes.get(&node.id));

@@ -49,14 +49,14 @@ pub fn slot_state<'a>(round: &Round<'a, '_>, service: &Service, slot: &[&'a Task
     }
 }
 
-/// Picks the slot's main task among those that should run. Prefers an up-to-date task, then a healthy running
-/// task, then the newest.
+/// Picks the slot's current task among those that should run. Prefers an up-to-date task, then a healthy
+/// running task, then the newest.
 fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&'a Task> {
     let desired = || slot.iter().copied().filter(|t| should_run(t));
     if desired().count() < 2 {
         return desired().next();
     }
-    // During a move to another node, the new task is preferred over the old task.
+    // While a rebalance moves the slot to another node, prefer the new task over the old task.
     let is_moving_away = |task: &Task| {
         desired().any(|t| t.is_rebalance && t.id != task.id && t.meta.created_at >= task.meta.created_at)
     };

@@ -60,7 +60,7 @@ fn delete_removed(round: &mut Round, slot: &[&Task]) {
     }
 }
 
-/// The number that identifies the service's running update or rollback, or 0 if neither is running.
+/// Returns the number that identifies the service's running update or rollback, or 0 if neither is running.
 fn active_update(service: &Service) -> u64 {
     let status = service.update_status.as_ref().map(|s| s.state.as_str());
     match (status, service.update_progress) {

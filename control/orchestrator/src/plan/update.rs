@@ -10,9 +10,9 @@
 //!
 //! Updates follow these rules, which `tests/updates.rs` tries to break:
 //! - The first task that a slot gets during an update is its *new task*. The update, the restart policy or a
-//!   drain may create it. If that task's node is lost within the monitor time, the slot's next task becomes
-//!   the new task.
-//! - While `parallelism` slots are waiting for their new task to run or fail, the update does not empty
+//!   drain may create it. If that task's node is lost within the monitor time (`--update-monitor`), the
+//!   slot's next task becomes the new task.
+//! - While `parallelism` slots are waiting for their new task to run or fail, the update stops no task in
 //!   another slot.
 //! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the
 //!   monitor time.
@@ -36,9 +36,9 @@ use crate::task_diff::is_up_to_date;
 /// delay plus this margin.
 const MONITOR_MARGIN: Nanos = 1_000_000_000;
 
-/// With `start-first`, the update waits at most this long for an old task to end before it replaces the next
-/// task. The update waits because the tables of published ports can hold only one draining task. A second
-/// draining task would lose its recent connections.
+/// With `start-first`, the max time that the update waits for an old task to end before it replaces the next
+/// task. The update waits because a published port's load-balancing table can hold only one draining task. A
+/// second draining task would lose its recent connections.
 const MAX_DRAIN_WAIT: Nanos = 5_000_000_000;
 
 /// The state of a service's update during one planning round. The planner builds this struct even if no
@@ -127,9 +127,9 @@ impl<'a> Update<'a> {
         self.number != 0 && task.update == self.number
     }
 
-    /// Whether this update still has to create a task in the slot. That includes a slot that lost its new
-    /// task within the monitor time. `task` is the slot's current task, or the slot's newest task if the slot
-    /// is vacant.
+    /// Whether this update still has to create a task in the slot. Also true if the slot lost its new task
+    /// within the `--update-monitor` period. `task` is the slot's current task, or its newest task if the
+    /// slot is vacant.
     pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
         if !self.may_proceed() {
             return false;
@@ -143,8 +143,8 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Whether a task of this update had to stop before its monitor time was over, although the task had not
-    /// failed.
+    /// Whether a new task of this update had to stop before the end of its `--update-monitor` period,
+    /// although it had not failed.
     fn is_lost(&self, round: &Round, new: &Task) -> bool {
         let stopped_at = match restart::replace_reason(round, new) {
             _ if !should_run(new) => new.stop_requested_at,
@@ -261,9 +261,9 @@ impl<'a> Update<'a> {
     }
 }
 
-/// Whether an update has stopped the slot's old task, and the slot is still waiting for a task to come up. An
-/// earlier update counts too. Also true if an updated task was lost with its node, and `task` replaces that
-/// task.
+/// Whether the slot is still waiting for a task to come up after an update has stopped its old task. That
+/// update may be an earlier one. Also true if the update's new task was lost with its node, and `task`
+/// replaces it.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
     settled_at(task) == 0 && newest.is_some_and(|t| settled_at(t) == 0)

@@ -63,7 +63,8 @@ pub fn advance(round: &mut Round) {
             stop_tasks(round, node_id, std::slice::from_ref(&record.name));
         }
     }
-    // Recover a volume only if a task needs it: somebody may have pruned it to free disk space.
+    // Recover a missing volume only if a task needs it. Somebody may have removed the volume on purpose, to
+    // free disk space.
     let is_waiting = |task: &Task| should_run(task) && task.status.state() < TaskState::Running;
     for record in state.volumes.marked(By::Unavailable) {
         if lookup::live_tasks(state, record).any(is_waiting)
@@ -98,8 +99,8 @@ fn next_phase(state: &ClusterState, volume_move: &VolumeMove) -> Option<MovePhas
     is_over.then_some(next)
 }
 
-/// Whether this move is first in its source's queue. A source sends one move at a time, so that each final
-/// pass has the disk and the network to itself.
+/// Whether this move is first in its source node's queue. A source sends one move at a time, so that the last
+/// transfer of each move has the disk and the network to itself.
 fn is_first_in_queue(state: &ClusterState, volume_move: &VolumeMove) -> bool {
     let all = state.volume_moves.values();
     let unfinished = all.filter(|other| other.from == volume_move.from && !other.phase().is_decided());
@@ -157,7 +158,7 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
 }
 
 /// Replaces each task that uses the volumes, regardless of its restart policy. A job that started just before
-/// this phase is allowed to finish.
+/// the tasks had to stop is allowed to finish.
 fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [String]) {
     let state = round.state;
     for task in local::live_users(state, node_id, names)

@@ -23,8 +23,8 @@ pub struct NodeRank {
     pub index: usize,
 }
 
-/// The sort key of a branch. The list has one entry for each level on the path to the best node. Each entry
-/// is the number of the service's tasks at that level. If two lists are equal, the best node's rank decides.
+/// The sort key of a branch. The list has the service's task count at each level, from this branch down to
+/// its best node. If two lists are equal, the best node's rank decides.
 type Rank = (Vec<usize>, NodeRank);
 
 #[derive(Debug, Default)]

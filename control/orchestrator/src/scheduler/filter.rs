@@ -37,7 +37,7 @@ pub enum Filter {
     Volume,
 }
 
-/// The filters that are checked for each node. Only `Volume` is left out.
+/// The filters that are checked for each node. `Volume` is left out, because it depends only on the task.
 const NODE_FILTERS: [Filter; 9] = [
     Filter::Ready,
     Filter::Connectivity,
@@ -103,18 +103,18 @@ pub struct TaskFilters<'a> {
     pub generic: &'a [GenericResource],
     /// Whether tasks are packed onto few nodes instead of being spread.
     pub packed: bool,
-    /// A representative of all tasks that are scheduled together. The filters give the same result for each
-    /// of them.
+    /// One of the tasks that are scheduled together. The filters give the same result for all of them.
     task: &'a Task,
     /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
     constraints: Option<Vec<Constraint>>,
     stays_with_data: bool,
-    /// The node with the task's data, if it is exempt from constraints that pin the task to another node.
+    /// The node with the task's data, if `skep.volume.unpin` lets the task run there despite constraints that
+    /// pin it to another node.
     unpinned_on: Option<&'a str>,
     data: DataPlacement<'a>,
     state: &'a ClusterState,
-    /// Whether the task must avoid nodes that are cut off. Computed lazily when the first such node is
-    /// checked, because the result depends on all nodes.
+    /// Whether the task must avoid nodes that the overlay network cannot reach. Computed lazily when the
+    /// first such node is checked, because the result depends on all nodes.
     avoids_cut_off: OnceCell<bool>,
     penalties: Option<&'a BTreeMap<&'a str, usize>>,
 }

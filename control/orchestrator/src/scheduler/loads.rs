@@ -10,8 +10,8 @@ use crate::shared_map::{Key, Prefix, SharedMap};
 use crate::state::*;
 use crate::volume_data::local::is_live;
 
-/// The loads of all nodes in one state. Methods that take a state must be given that same state. Cloning
-/// takes constant time.
+/// The load of every node in one `ClusterState`. Methods that take a state must be given that same state.
+/// Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct Loads {
     nodes: Records<Node>,
@@ -28,8 +28,8 @@ impl Key for (usize, String) {
 }
 
 impl Loads {
-    /// The loads in a later state. Reads only the tasks that have changed, and the tasks of nodes that have
-    /// changed.
+    /// Returns the loads for a later `state`. Reads only the tasks that have changed, and the tasks of nodes
+    /// that have changed.
     pub fn updated(&self, state: &ClusterState) -> Loads {
         let mut next = Loads {
             nodes: state.nodes.clone(),

@@ -110,8 +110,8 @@ impl<'a> NodeInfo<'a> {
         self.by_service.get(service_id).copied().unwrap_or(0)
     }
 
-    /// Measures how empty the node is: the sum of its unreserved share of CPUs and its unreserved share of
-    /// memory, in millionths.
+    /// Measures how empty the node is. Returns the unreserved fraction of its CPUs plus the unreserved
+    /// fraction of its memory, in millionths.
     pub fn free_share(&self) -> u64 {
         let description = self.node.description.as_ref();
         let share = |free: i64, total: i64| {

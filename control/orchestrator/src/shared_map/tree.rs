@@ -4,17 +4,18 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-/// A branch with more than this many links is split. A write copies one branch for each level, so narrow
-/// branches make writes cheap.
+/// The max number of children of a branch. A larger branch is split. A write copies one branch for each
+/// level, so narrow branches make writes cheap.
 const MAX_CHILDREN: usize = 16;
 
 /// The leading bytes of a key, as integers.
 pub type Prefix = (u64, u64);
 
-/// A map key. A search compares the prefixes, which are contiguous in memory. It reads a key only if the
-/// prefixes are equal.
+/// A map key with a [`Prefix`]. A search first compares prefixes, which are contiguous in memory. It reads
+/// the whole key only if the prefixes are equal.
 pub trait Key: Ord {
-    /// A smaller key must not have a greater prefix. A key and its borrowed form must have the same prefix.
+    /// Returns the key's prefix. A smaller key must not have a greater prefix. A key and its borrowed form
+    /// must have the same prefix.
     fn prefix(&self) -> Prefix;
 }
 
@@ -37,7 +38,8 @@ impl Key for String {
 #[derive(Clone)]
 pub enum Node<K, V> {
     Entry(K, V),
-    /// The links are sorted, and there is at least one. All entries of a tree have the same depth.
+    /// An inner node, with at least one child link. The links are sorted. All entries of a tree have the same
+    /// depth.
     Branch(Vec<Link<K, V>>),
 }
 
@@ -80,7 +82,7 @@ impl<K, V> Link<K, V> {
     }
 }
 
-/// The position of the first link with a key that is not smaller than `key`.
+/// Returns the position of the first link whose subtree has a key greater than or equal to `key`.
 pub fn position<K: Borrow<Q>, V, Q: Ord + ?Sized>(links: &[Link<K, V>], prefix: Prefix, key: &Q) -> usize {
     let first = links.iter().take_while(|link| link.last < prefix).count();
     let is_before = |link: &&Link<K, V>| link.last == prefix && link.last_entry().0.borrow() < key;
@@ -145,7 +147,7 @@ fn branch_mut<K: Clone, V: Clone>(link: &mut Link<K, V>) -> Option<&mut Node<K, 
     matches!(*link.node, Node::Branch(_)).then(|| Arc::make_mut(&mut link.node))
 }
 
-/// Copies all shared nodes below `links`, and adds their values to `values`.
+/// Collects mutable references to all values below `links` in `values`. Copies every shared node on the way.
 pub fn values_mut<'a, K: Clone, V: Clone>(links: &'a mut [Link<K, V>], values: &mut Vec<&'a mut V>) {
     for link in links {
         match Arc::make_mut(&mut link.node) {

@@ -100,7 +100,8 @@ impl Executor<'_> {
         Ok(())
     }
 
-    /// `range` works only over maps, because labels are the only collection that templates can see.
+    /// Executes a `range` block. It works only over maps, because labels are the only collection that
+    /// templates can see.
     fn range(
         &mut self,
         pipeline: &Pipeline,

@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq)]
 pub enum Segment {
     Text(String),
-    /// The position of the action's first token, and all tokens of the action.
+    /// An action (`{{...}}`): the position of its first token, and all its tokens.
     Action(usize, Vec<Token>),
 }
 
@@ -28,8 +28,7 @@ pub enum TokenKind {
     Name(String),
     Text(String),
     Number(i64),
-    /// An operator or punctuation: `:=`, `=`, `
-    /// `, `,`, `(` or `)`.
+    /// An operator or punctuation: `:=`, `=`, `|`, `,`, `(` or `)`.
     Punct(&'static str),
 }
 
@@ -112,7 +111,7 @@ impl<'a> Lexer<'a> {
         Ok(())
     }
 
-    /// Whether the action ends here, apart from white space.
+    /// Whether only white space remains before the action's closing braces.
     fn is_at_end(&self) -> bool {
         let rest = self.rest();
         let trimmed = rest.trim_start();

@@ -3,13 +3,13 @@
 //! (`apply/volume_backups.rs`).
 //!
 //! A restore is the only job that stops tasks. Its node first downloads the data next to the volume, while
-//! the tasks keep running. The node's report then starts the phase `Swapping`: the planner stops the tasks
+//! the tasks keep running. The node's report then starts the phase `Swapping`. The planner stops the tasks
 //! (`plan/volume_moves.rs`), and new tasks are kept off the node (`excluded_nodes` in `local.rs`). The node
-//! swaps the data, and its final report lets the tasks start.
+//! swaps the downloaded data into the volume, and its final report lets the tasks start.
 
 pub mod assignments;
 pub mod policy;
 pub mod schedule;
 
-/// The backup schedule of a repository that was configured without one.
+/// The default backup schedule, for a repository that was configured without a schedule.
 pub const DEFAULT_SCHEDULE: &str = "0 3 * * *";

@@ -1,4 +1,4 @@
-//! Converts a candidate of `skep volume choose` into the change that applies it.
+//! Converts the data that a user picks with `skep volume choose` into a change to the swarm's state.
 
 use skep_model::*;
 
@@ -63,8 +63,8 @@ pub fn change(
         Choice::Node(reference) => {
             choose.set_source(VolumeSource::Existing);
             choose.node_id = node_id(state, &reference)?;
-            // The node must be up, because this choice discards the standby copy, which may be the only
-            // reachable data.
+            // The chosen node must be up. This choice discards the standby copy, which may be the only data
+            // that is reachable while that node is down.
             if !state.may_run(&choose.node_id) {
                 return Err(format!(
                     "node {reference} is down: start it first, or choose other data"

@@ -17,7 +17,7 @@ use crate::state::*;
 use crate::volume_data::records::lookup;
 use crate::volume_data::{bind_mounts, local};
 
-/// A task whose data is on a certain node.
+/// A task that has its data on the node of a [`VolumeUsers`].
 #[derive(Clone)]
 struct VolumeUser {
     task: Arc<Task>,
@@ -32,13 +32,15 @@ pub struct VolumeUsers<'a> {
     users: Vec<VolumeUser>,
 }
 
-/// Volumes on one node that can only move together, because tasks mount several of them.
+/// A group of volumes on one node that can only move together. Volumes are grouped if one task mounts several
+/// of them.
 pub struct MoveGroup<'a> {
     state: &'a ClusterState,
     node_id: &'a str,
     pub volumes: BTreeSet<String>,
     tasks: Vec<Arc<Task>>,
-    /// The tasks that mount one of the group's directories without naming it in their label.
+    /// The tasks that mount one of the group's directories without listing it in the label
+    /// `skep.volume.folders`.
     undeclared_users: Vec<Arc<Task>>,
 }
 
@@ -96,14 +98,14 @@ impl<'a> VolumeUsers<'a> {
         tasks.map(|task| &**task).collect()
     }
 
-    /// The volumes and labelled directories that tasks use on the node.
+    /// The volumes that tasks use on the node, including the directories in the label `skep.volume.folders`.
     pub fn volumes(&self) -> BTreeSet<&str> {
         let real = self.users.iter().filter(|user| !user.task.id.is_empty());
         real.flat_map(|user| &user.volumes).map(String::as_str).collect()
     }
 
-    /// The labelled directories that services use on the node. Includes the directories of services without
-    /// tasks, because their data could be on this node.
+    /// The directories that services list in the label `skep.volume.folders` and use on the node. Includes
+    /// the directories of services without tasks, because their data could be on this node.
     pub fn dirs(&self) -> BTreeSet<&str> {
         let all = self
             .users
@@ -215,7 +217,8 @@ impl MoveGroup<'_> {
         {
             return Some(reason);
         }
-        // A directory that was moved before had the label at that time. Its services may be gone now.
+        // A directory with a record needs no service that lists it in `skep.volume.folders`. It had the label
+        // when it was moved before, and its services may be gone now.
         let is_unnamed = |volume: &&String| {
             bind_mounts::is_dir(volume) && local::record(self.state, self.node_id, volume).is_none()
         };
@@ -263,7 +266,8 @@ impl MoveGroup<'_> {
         {
             return Some(format!("{volume} has moved to {}", moved.hostname));
         }
-        // The data on this node may be stale. A move would then overwrite the valid data.
+        // If services last used the volume on another node, the data here may be stale. A move would then
+        // overwrite the valid data.
         let to = local::only_node(self.state, volume)?;
         let is_leftover = self.tasks.iter().all(|task| task.id.is_empty());
         is_leftover.then(|| {
@@ -288,8 +292,8 @@ impl MoveGroup<'_> {
         let names = Vec::from_iter(self.volumes.iter().cloned());
         let on_target = users.group(&names);
         let mut on_target = on_target.tasks.iter().chain(&on_target.undeclared_users);
-        // A task on the target that only waits for one of these volumes is no conflict, because it has no
-        // data of that name.
+        // A task on the target is no conflict if it is only waiting for one of these volumes to arrive. It
+        // has no data of that name there.
         let is_waiting = |task: &Task| {
             let records = lookup::slot_volumes(state, task);
             !local::is_live(task) && records.iter().any(|record| record.node_id == self.node_id)
@@ -350,7 +354,8 @@ impl MoveGroup<'_> {
     }
 }
 
-/// Suggests the unpin label if the node is excluded only by constraints that pin the task to one node.
+/// Suggests the label `skep.volume.unpin` if the node is excluded only by constraints that pin the task to
+/// one node.
 fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
     let constraints = constraint::parse_all(&task.spec.placement.as_ref()?.constraints)?;
     let is_pinned = constraints
@@ -360,8 +365,8 @@ fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
         .then(|| format!(". With the service label {UNPIN_LABEL}=true, this constraint gives way to a move"))
 }
 
-/// Builds the node's move assignments. The source gets none for a failed move, or for a failover that is not
-/// decided yet.
+/// Builds the node's move assignments. The source gets no assignment for a failed move, or for a failover
+/// that is still in progress.
 pub fn assignments(state: &ClusterState, node_id: &str) -> Vec<MoveAssignment> {
     let assignment = |volume_move: &VolumeMove| {
         let is_source = volume_move.from == node_id;

@@ -7,7 +7,7 @@ use crate::labels;
 use crate::placement::AFFINITY_LABEL;
 use crate::volume_data::local;
 
-/// This label's value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
+/// The label that controls backups. Its value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
 pub const BACKUP: &str = "skep.volume.backup";
 /// This label holds a shell command that runs in the task's container before each backup.
 pub const PRE_BACKUP_COMMAND: &str = "skep.volume.before";
@@ -81,8 +81,8 @@ pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     }
 }
 
-/// Whether the service is excluded from backups because of [`is_cluster`]. The label [`BACKUP`] overrides
-/// that.
+/// Whether the service is excluded from backups because it replicates its own data ([`is_cluster`]). The
+/// label [`BACKUP`] can enable backups anyway.
 pub fn is_excluded_cluster(spec: &ServiceSpec) -> bool {
     is_cluster(spec) && ["", OFF].contains(&get(spec, BACKUP))
 }

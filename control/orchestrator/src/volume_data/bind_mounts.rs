@@ -4,7 +4,8 @@
 
 use skep_model::*;
 
-/// The value is a list of absolute paths, separated by commas.
+/// The label that lists a service's data directories. Its value is a list of absolute paths, separated by
+/// commas.
 pub const LABEL: &str = "skep.volume.folders";
 
 /// The top-level directories of the operating system (Filesystem Hierarchy Standard 3.0, and package

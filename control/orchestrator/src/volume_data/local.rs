@@ -18,7 +18,7 @@ fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
     service.map_or(&task.service.labels, |service| &service.spec.labels)
 }
 
-/// Returns the labelled directories that the task mounts.
+/// Returns the directories that the task mounts and that are listed in the label `skep.volume.folders`.
 pub fn labelled_dirs<'a>(state: &'a ClusterState, task: &'a Task) -> impl Iterator<Item = &'a str> {
     let is_bound =
         |dir: &str| bind_mounts::bind_sources(&task.spec).any(|source| bind_mounts::is_within(source, dir));
@@ -31,7 +31,8 @@ pub fn local_mounts(task: &Task) -> impl Iterator<Item = &Mount> {
     mounts.filter(|mount| placement::is_local_volume(mount))
 }
 
-/// Returns the names of the task's local volumes and labelled directories, with templates expanded.
+/// Returns the names of the task's local volumes, with templates expanded. Includes the directories in the
+/// label `skep.volume.folders`.
 pub fn task_volumes(state: &ClusterState, task: &Task) -> BTreeSet<String> {
     let named = local_mounts(task).map(|mount| expanded(state, task, &mount.source));
     named
@@ -98,7 +99,8 @@ pub fn used_by<'a>(state: &'a ClusterState, user: &str) -> impl Iterator<Item = 
     state.volumes.by(By::Service, user).map(|record| &**record)
 }
 
-/// Returns the node with the data, if exactly one volume of this name has data.
+/// Returns the node with the data of the volume `name`. Returns `None` unless exactly one volume of this name
+/// has data.
 pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
     let with_data = named(state, name).filter(|record| record.has_data());
     let mut nodes = with_data.filter_map(|record| state.nodes.get(&record.node_id));
@@ -109,8 +111,8 @@ pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
 }
 
 /// Whether the task may only run on the node that has its data. A task that only reads its volumes leaves no
-/// data behind. Such a task is tied to a node only if it has the affinity label, or if it shares a recorded
-/// volume.
+/// data behind. Such a task is tied to a node only if it has the label `skep.volume.affinity`, or if it
+/// shares a volume that has a record.
 pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     let writes =
         || local_mounts(task).any(|mount| !mount.read_only) || labelled_dirs(state, task).next().is_some();
@@ -120,9 +122,9 @@ pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     placement::stays_with_data(service) && (is_requested || writes() || shares())
 }
 
-/// Whether the node may report that the task's data is stored elsewhere. This is needed because an `external`
-/// volume on NFS or with a plugin looks local in the spec. It does not apply if the service has the affinity
-/// label or labelled directories.
+/// Whether to accept a node's report that the task's data is not stored on that node. Such reports are needed
+/// because an `external` volume on NFS or with a plugin looks local in the spec. They are ignored if the task
+/// has the label `skep.volume.affinity`, or mounts a directory in `skep.volume.folders`.
 pub fn may_be_elsewhere(state: &ClusterState, task: &Task) -> bool {
     !labels_of(state, task).contains_key(placement::AFFINITY_LABEL)
         && labelled_dirs(state, task).next().is_none()
@@ -154,7 +156,8 @@ pub fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
         },
         ..TemplateValues::default()
     };
-    // A node rejects a task whose template fails, so the unexpanded text matches no volume in use.
+    // If the template fails, use the unexpanded text. The node rejects such a task, so the text matches no
+    // volume in use.
     expand(source, &values, None).unwrap_or_else(|_| source.to_string())
 }
 
@@ -218,7 +221,7 @@ pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
     })
 }
 
-/// Returns the task's volumes whose names no other task of its service uses.
+/// Returns those of the task's volumes whose names are not used by any other task of its service.
 pub fn exclusive_volumes(state: &ClusterState, task: &Task) -> BTreeSet<String> {
     let Some(service) = state.services.get(&task.service_id).filter(|_| !task.preassigned) else {
         return BTreeSet::new();

@@ -48,9 +48,11 @@ macro_rules! contents {
 }
 content_maps!(contents);
 
-/// Computes the desired contents. `actual` has the endpoints that are in the kernel now. A task that has left
-/// its service keeps the VIP while both the task and the VIP exist, so that replies of draining flows are
-/// still translated. `macs` has the MAC addresses of the interfaces of floating IPs.
+/// Computes the desired contents of the maps. `actual` has the endpoints that are in the kernel now. `macs`
+/// has the MAC addresses of the floating IPs' interfaces.
+///
+/// A task that has left its service keeps the service's VIP while both exist, so that replies of draining
+/// flows are still translated.
 pub fn contents(
     tables: &Tables,
     actual: &BTreeMap<EndpointKey, EndpointValue>,
@@ -127,9 +129,9 @@ fn network_order(address: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(address.octets())
 }
 
-/// Builds the contents of `OWN_ADDRESSES`. A floating IP overrides an equal uplink address, because the
-/// active node also has the floating IP on its interface. An interface without an entry in `macs` is missing,
-/// so the node cannot become active for that floating IP.
+/// Builds the contents of `OWN_ADDRESSES`. The active node also has a floating IP on its uplink, so the
+/// floating IP's entry overrides an equal uplink address. If an interface is not in `macs`, it does not
+/// exist, and the node cannot become active for its floating IP.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
     let multihomed = if tables.uplinks.len() > 1 {
         OWN_MULTIHOMED
@@ -235,8 +237,8 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<End
     }
 }
 
-/// The entry for an unknown network. It contains no address and has no external connectivity. The interface
-/// still needs an entry, because that entry isolates it from other networks.
+/// The network entry for an interface whose network is unknown. It matches no address and has no external
+/// connectivity. The interface needs this entry to stay isolated from other networks.
 const UNKNOWN_NETWORK: NetworkValue = NetworkValue {
     subnet: Address { words_be: [0; 4] },
     mask: Address {
@@ -289,12 +291,13 @@ fn add_endpoint(
     }
 }
 
-/// The key bit for the address's family.
+/// Returns the bit that selects the address's family in a map key: `KEY_V6` or 0.
 fn key_bit(ip: IpAddr) -> u32 {
     if ip.is_ipv4() { 0 } else { KEY_V6 }
 }
 
-/// The last four bytes of each container's MAC address, by interface. They equal its IPv4 address.
+/// The last four bytes of each container's MAC address, by interface. These bytes are the container's IPv4
+/// address.
 fn mac_tails(tables: &Tables) -> BTreeMap<u32, u32> {
     let local = tables
         .endpoints
@@ -360,7 +363,7 @@ fn network(entry: &NetworkEntry) -> NetworkValue {
     }
 }
 
-/// The kernel's form of an address.
+/// Converts an IP address to the form that the eBPF maps use.
 pub fn address(ip: IpAddr) -> Address {
     match ip {
         IpAddr::V4(v4) => Address::v4(u32::from_ne_bytes(v4.octets())),

@@ -21,10 +21,11 @@ use skep_ebpf_common::state::TCP;
 use skep_ebpf_common::{Address, FLOW_VIP, FlowKey};
 
 const STALE_AFTER_S: u32 = 900;
-/// Clients with up to this many flows rank equally for eviction.
+/// The number of flows that every client may keep. Clients with up to this many flows rank equally for
+/// eviction.
 const MIN_CLIENT_QUOTA: usize = 16;
 
-/// An established flow.
+/// An established flow that could be evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate {
     pub key: FlowKey,
@@ -71,7 +72,8 @@ fn rank_victims(mut flows: Vec<Candidate>, count: usize, limit: usize) -> Vec<Ca
         return Vec::new();
     }
     let is_forgeable = |flow: &Candidate| flow.key.kind != FLOW_VIP && flow.key.protocol != TCP;
-    // Forged datagrams must not count against the connections of the client whose address they spoof.
+    // Count a client's forgeable UDP flows separately, so that spoofed datagrams cannot get its connections
+    // evicted.
     let owner = |flow: &Candidate| (is_forgeable(flow), client(&flow.key));
     flows.sort_unstable_by_key(|flow| (owner(flow), flow.idle_s));
     let owners = flows.chunk_by(|first, other| owner(first) == owner(other));

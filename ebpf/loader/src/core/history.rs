@@ -10,7 +10,8 @@ use skep_ebpf_common::{TaskValue, VERSIONS_PER_S, is_recent};
 
 use crate::core::rows::MAX_TASKS;
 
-/// The version of a change at `now` (CLOCK_MONOTONIC). It is higher than `previous`.
+/// Returns the task list's version for a change at `now` (CLOCK_MONOTONIC). The result is higher than
+/// `previous`.
 pub fn next_version(previous: u32, now: Duration) -> u32 {
     ((now * VERSIONS_PER_S).as_secs() as u32).max(previous + 1)
 }
@@ -20,9 +21,9 @@ pub fn current(records: &[TaskValue]) -> &[TaskValue] {
     &records[..records.partition_point(|task| task.until == TaskValue::CURRENT)]
 }
 
-/// Returns the list in which `tasks` replace the current tasks of `old` from `version` on, or `None` if the
-/// tasks are the same. `tasks` must be sorted by hash. Records that were retired long before `now_s` are
-/// dropped.
+/// Returns the records of `old`, updated so that `tasks` are the current tasks from `version` on. Returns
+/// `None` if the tasks are unchanged. `tasks` must be sorted by hash. Records that were retired long before
+/// `now_s` are dropped.
 pub fn update(old: &[TaskValue], tasks: &[TaskValue], version: u32, now_s: u32) -> Option<Vec<TaskValue>> {
     let (before, retired) = old.split_at(current(old).len());
     if before.len() == tasks.len() && before.iter().zip(tasks).all(|(a, b)| is_same(a, b)) {

@@ -11,7 +11,8 @@ use object::{LittleEndian, Object, ObjectSection};
 
 const POINTER: u32 = 2;
 const FUNCTION: u32 = 12;
-/// Bytes at the start of each type: its name, its kind with a count, and a size or another type.
+/// The size of a BTF type's header, in bytes. The header has the type's name, its kind with a count, and a
+/// size or the id of another type.
 const HEADER_LEN: usize = 12;
 
 /// Returns a copy of `object` in which each function that takes a pointer is static. Returns `None` if the
@@ -26,7 +27,7 @@ pub fn without_global_contexts(object: &[u8]) -> Option<Vec<u8>> {
         let mut parameters =
             (0..prototype.count).filter_map(|index| type_at(prototype.offset + HEADER_LEN + 8 * index + 4));
         if parameters.any(|parameter| parameter.kind == POINTER) {
-            // A function's count is its linkage, and 0 means static.
+            // In a function's header, the count field (`vlen`) holds the linkage. 0 means static.
             changed.get_mut(function.offset + 4..function.offset + 6)?.fill(0);
         }
     }
@@ -35,7 +36,7 @@ pub fn without_global_contexts(object: &[u8]) -> Option<Vec<u8>> {
 
 #[derive(Clone, Copy)]
 struct Type {
-    /// The offset in the object, in bytes.
+    /// The type's offset in the eBPF object, in bytes.
     offset: usize,
     kind: u32,
     count: usize,

@@ -29,10 +29,11 @@ pub enum PublishError {
     TaskTableFull(usize),
 }
 
-/// A port with one of its keys.
+/// A published port, with one of its keys in the map `PUBLISHED`.
 pub type KeyedPort<'a> = (PublishedKey, &'a PublishedEntry);
 
-/// The inputs of a table of rows. Rows refer to tasks by index, so both address families can share one table.
+/// The inputs from which a load-balancing table's rows are computed. Rows refer to tasks by index, so both
+/// address families can share one table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RowInputs {
     pub candidates: Vec<Candidate>,
@@ -121,8 +122,8 @@ pub fn keyed_ports(tables: &Tables) -> Vec<KeyedPort<'_>> {
     v4.chain(v6).collect()
 }
 
-/// A port on a dedicated address has two keys: the address for outside clients, and its placeholder for the
-/// nodes' own sockets.
+/// Returns the port with each of its IPv4 map keys. A port on a dedicated floating IP has two keys. Outside
+/// clients use the address itself, and the nodes' own sockets use its placeholder.
 fn keyed_v4<'a>(
     entry: &'a PublishedEntry,
     placeholders: &BTreeMap<IpAddr, Ipv4Addr>,

@@ -16,8 +16,8 @@ use crate::core::rows::{self, Candidate};
 /// routes for as long as flow searches may still reach that node.
 pub const ROUTE_TTL_S: u32 = 2 * SETTLE_TIME_S;
 
-/// The key of a flow's route, with `dedicated` unset. Returns `None` for a flow that must not create state on
-/// other nodes: a single forged packet can create such a flow.
+/// Returns the key of a flow's route, with `dedicated` unset. Returns `None` if a single forged packet could
+/// have created the flow. Such a flow must not create state on other nodes.
 pub fn route_key(key: &FlowKey, value: &FlowValue) -> Option<RouteKey> {
     let is_active = is_open(value) || value.forward & SUSTAINED != 0;
     (key.kind == FLOW_MESH && is_active).then_some(RouteKey {
@@ -62,8 +62,8 @@ impl Service {
         }
     }
 
-    /// Builds the announcements for a flow of the local task with the address `task`, each with its receiver.
-    /// Returns none unless the flow is displaced.
+    /// Builds the announcements for a flow, each with the node that receives it. `task` is the address of the
+    /// flow's task on this node. The result is empty unless the flow is displaced.
     ///
     /// The receivers are the nodes that a packet may reach first: the nodes in the row that rank above this
     /// node. This node also needs a route if the row does not list the task.

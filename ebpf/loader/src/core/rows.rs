@@ -12,7 +12,7 @@ use skep_ebpf_common::{NO_TASK, Row};
 /// The version of the algorithm that ranks tasks. Any change to the algorithm needs a new number, because
 /// nodes must agree on every row.
 pub const ALGORITHM: u32 = 1;
-/// Bounds of `rows_log2`.
+/// The allowed range of `rows_log2`, the base-2 logarithm of a table's number of rows.
 pub const ROWS_LOG2: std::ops::RangeInclusive<u8> = 4..=14;
 /// The max number of tasks that one table can refer to.
 pub const MAX_TASKS: usize = NO_TASK as usize;

@@ -1,14 +1,14 @@
 //! Sizes the flow tables so that they use a share of the node's memory, within a minimum and a maximum number
 //! of flows. Also sizes the buffer for `skep flows`.
 
-/// Kernel memory per slot of the established table, including its share of the half-open tables. For 131,072
-/// flows, Linux 6.18 reports 30.0 MB (`memlock`), of which 9.0 MB are preallocated. The test
-/// `a_flow_costs_as_many_bytes_as_the_sizes_say` checks this on the running kernel.
+/// The kernel memory per slot of the table of established flows, in bytes. It includes a share of the
+/// half-open tables. For 131,072 flows, Linux 6.18 reports 30.0 MB (`memlock`), of which 9.0 MB are
+/// preallocated. The test `a_flow_costs_as_many_bytes_as_the_sizes_say` checks this on the running kernel.
 pub const BYTES_PER_FLOW: u64 = 229;
 /// The table size on the smallest nodes.
 pub const MIN_FLOWS: u32 = 131_072;
 const MAX_FLOWS: u32 = 1 << 23;
-/// The flow tables may use one part in this many of a node's memory (0.25 %).
+/// The flow tables may use the node's memory divided by this number, which is 0.25 %.
 const MEMORY_DIVISOR: u64 = 400;
 
 /// Size of the table of established flows on a node with this many bytes of memory.
@@ -23,14 +23,16 @@ pub fn half_open_flows(max_flows: u32) -> u32 {
     (max_flows / 8).max(1024)
 }
 
-/// Size of the table of flow routes. A displaced flow has up to five routes, but only a service that grew a
-/// lot displaces most of its flows, and then many nodes share the routes.
+/// Size of the table of flow routes, which lead to flows that are not on the node that their hash selects.
+/// Each such flow has up to five routes. Still, two routes per flow are enough: most flows need routes only
+/// after a service has grown a lot, and then the routes are spread over many nodes.
 pub fn max_routes(max_flows: u32) -> u32 {
     max_flows.saturating_mul(2)
 }
 
-/// The size of the ring buffer for `skep flows`, in bytes. For each CPU, it holds the two bursts of a
-/// sampling window (`ebpf/programs/src/sampler.rs`), plus the samples of about 100,000 packets per second.
+/// The size of the ring buffer for `skep flows`, in bytes. For each CPU, it has room for the samples of about
+/// 100,000 packets per second. It also has room for the two initial bursts of samples in each sampling window
+/// (`ebpf/programs/src/sampler.rs`).
 pub fn sample_buffer_size(processors: usize) -> u32 {
     const BYTES_PER_CPU: u32 = 1 << 14;
     let all = u32::try_from(processors)

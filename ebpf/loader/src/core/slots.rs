@@ -13,11 +13,11 @@ use skep_ebpf_common::{MAX_ROWS, MAX_TASKS, NO_ROWS, PublishedValue, TaskValue};
 use crate::core::published::{Group, RowInputs};
 use crate::core::regions::FreeList;
 
-/// The max number of rows that current tables may use. The rest is reserved for new tables, which are written
-/// beside the old ones.
+/// The max number of rows that all lookup tables in use may have together. The remaining rows are kept free,
+/// because an updated table is written before the old one is released.
 const MAX_ROWS_IN_USE: u32 = MAX_ROWS / 4 * 3;
 
-/// The lists and tables that are in the arrays, each with its first slot.
+/// The task lists and lookup tables that are in the eBPF arrays, each with its first slot.
 #[derive(Debug, Default)]
 pub struct ArrayContents {
     lists: BTreeMap<Vec<TaskValue>, u32>,
@@ -25,7 +25,7 @@ pub struct ArrayContents {
 }
 
 impl ArrayContents {
-    /// The lists by their first slot and length.
+    /// Returns the task lists, keyed by first slot and length.
     pub fn lists(&self) -> BTreeMap<(u32, u32), &[TaskValue]> {
         let lists = self.lists.iter();
         lists
@@ -34,7 +34,7 @@ impl ArrayContents {
     }
 }
 
-/// The first slot of a list or table.
+/// The array index at which a task list or lookup table starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Slot {
     /// The array already has the contents.
@@ -54,8 +54,8 @@ pub struct SlotAllocator<'a> {
 }
 
 impl<'a> SlotAllocator<'a> {
-    /// Creates the allocator for one sync. `actual` has the ports in the kernel, whose slots must not be
-    /// reused. `groups` is the desired state.
+    /// Creates the allocator for one sync. `actual` lists the published ports that are now in the kernel.
+    /// Their slots must not be reused. `groups` is the desired state.
     pub fn new<'b>(
         mut written: ArrayContents,
         actual: impl Iterator<Item = &'b PublishedValue> + Clone,
@@ -98,7 +98,8 @@ impl<'a> SlotAllocator<'a> {
         self.written.lists.retain(|_, other| *other != base);
     }
 
-    /// Finds or allocates the slots for a table. `None` means that the programs compute the rows.
+    /// Finds or allocates the slots for a lookup table. Returns `None` if the service gets no table. The eBPF
+    /// programs then compute its rows for each packet.
     pub fn table(&mut self, ranked: &RowInputs) -> Option<Slot> {
         if let Some(base) = self.written.tables.get(ranked) {
             return Some(Slot::Existing(*base));

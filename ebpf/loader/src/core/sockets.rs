@@ -10,8 +10,11 @@ use skep_ebpf_common::{Address, LocalAddressValue, PLACEHOLDERS, PLACEHOLDERS_CO
 use crate::core::contents::address;
 use crate::tables::{IngressEntry, Tables};
 
-/// Assigns a placeholder to each dedicated floating IP. Nodes with the same addresses compute the same
-/// result. A new address changes an existing placeholder only on a hash collision.
+/// Assigns a placeholder to each dedicated floating IP. A placeholder is a link-local address that stands for
+/// the floating IP in the node's own traffic.
+///
+/// Nodes with the same floating IPs compute the same result. Adding one changes an existing placeholder only
+/// on a hash collision.
 pub fn placeholders(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
     let dedicated: BTreeSet<IpAddr> = ingress
         .iter()
@@ -21,7 +24,7 @@ pub fn placeholders(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
     let mut taken = BTreeSet::new();
     let mut found = BTreeMap::new();
     for address in dedicated {
-        // Fibonacci hashing: neighbouring addresses are spread.
+        // Fibonacci hashing gives adjacent addresses very different hashes.
         let hash = u32::from_be(self::address(address).words_be[3]).wrapping_mul(0x9e37_79b1);
         let slots = (0..PLACEHOLDERS_COUNT).map(|step| hash.wrapping_add(step) % PLACEHOLDERS_COUNT);
         // If no placeholder is free, local sockets reach the address like that of any other host.

@@ -9,8 +9,8 @@ use skep_ebpf_common::{
 
 use crate::tables::{Tables, UplinkEntry, UplinkKind};
 
-/// Returns the contents of `UPLINKS`. The interface of a floating IP counts as Ethernet unless an uplink
-/// describes it.
+/// Returns the contents of the `UPLINKS` map. An interface that has a floating IP but is not listed as an
+/// uplink is assumed to be Ethernet.
 pub fn uplinks(tables: &Tables) -> BTreeMap<u32, UplinkValue> {
     let ingress = tables.ingress.iter().filter(|entry| entry.ifindex != 0);
     let ingress = ingress.map(|entry| (entry.ifindex, UplinkValue::default()));

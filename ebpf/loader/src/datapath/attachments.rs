@@ -22,8 +22,8 @@ use crate::io::{attach, flows};
 use crate::tables::{SyncReport, Tables};
 
 impl Datapath {
-    /// Replaces all attached programs of this layout. Removes the pins of deleted interfaces, and moves
-    /// attachments from another hook to `self.hook`.
+    /// Replaces the attached programs that have this build's map layout. Removes the pins of deleted
+    /// interfaces. Programs on another hook are moved to `self.hook`.
     pub(super) fn take_over(&mut self) -> Result<(), DatapathError> {
         for attachment in attach::attachments(&self.pins)? {
             if !attach::replace(&mut self.object, &self.pins, attachment)? {
@@ -129,7 +129,8 @@ impl Datapath {
     ) -> Result<(), DatapathError> {
         let desired = self.desired_points(tables);
         if let Some(previous) = &self.previous {
-            // While the gate is closed, attach only where an old program still handles the packets.
+            // Until `open_gate`, the new programs pass every packet on. So attach them only to interfaces
+            // where an old program is there to handle it.
             let gated = desired.intersection(&previous.points).copied().collect();
             self.attach_all(gated, report);
             self.maps.open_gate()?;

@@ -34,8 +34,8 @@ impl FlowTables {
         })
     }
 
-    /// Counts this node's established flows to a task: mesh flows if the task is local, and the VIP flows of
-    /// local clients.
+    /// Counts this node's established flows to a task. These are the flows from local clients through a
+    /// virtual IP and, if the task is local, its routing mesh flows.
     ///
     /// # Errors
     /// When the flow table cannot be read.
@@ -53,8 +53,8 @@ impl FlowTables {
         Ok(count)
     }
 
-    /// Whether an insert into the established table failed recently. If so, [`Self::collect`] should run
-    /// soon, because the flow waits in a half-open table, where a flood can evict it.
+    /// Whether a flow recently failed to fit into the table of established flows. If so, [`Self::collect`]
+    /// should run soon: until then the flow stays in a half-open table, where a flood can evict it.
     ///
     /// # Errors
     /// When the map cannot be read.
@@ -78,8 +78,8 @@ impl FlowTables {
             expired,
             ..FlowReport::default()
         };
-        // Only TCP flows are promoted here. A UDP flow is promoted by its client's next packet, if there is
-        // one.
+        // Collect the TCP flows that are waiting to move to the established table. A UDP flow moves with its
+        // client's next packet instead, if there is one.
         let mut waiting = Vec::new();
         for table in &self.half_open.0 {
             let (left, expired) = expire(table, now_s, |key, value| {
@@ -103,7 +103,7 @@ impl FlowTables {
         Ok(report)
     }
 
-    /// Returns the number of evicted flows.
+    /// Evicts established flows to make room for the `waiting` flows. Returns how many were evicted.
     fn evict(&self, waiting: &[FlowKey], now_s: u32) -> Result<u64, DatapathError> {
         let mut candidates = Vec::new();
         self.established.walk(|key, value| {

@@ -24,7 +24,8 @@ impl std::fmt::Debug for Liveness {
 }
 
 impl Datapath {
-    /// Opens handles that can write node marks and active nodes, even during a sync.
+    /// Opens handles for recording dead nodes and the active nodes of floating IPs. They work even during a
+    /// sync.
     ///
     /// # Errors
     /// When the pinned maps cannot be opened.
@@ -46,8 +47,10 @@ impl Datapath {
 }
 
 impl Liveness {
-    /// Marks a node as dead or alive. Lookups skip a dead node's tasks, and its flows are refused. Marks
-    /// outlive the agent, so the caller must clear each mark in [`Liveness::marked`] that no probe confirms.
+    /// Marks a node as dead or alive. Lookups skip a dead node's tasks, and its flows are refused.
+    ///
+    /// Marks survive a restart of the agent. The caller must therefore clear each mark in
+    /// [`Liveness::marked`] unless the probes confirm it.
     ///
     /// # Errors
     /// When the map cannot be written.
@@ -110,7 +113,7 @@ impl Liveness {
         )?)
     }
 
-    /// Like [`Self::set_active_node`], for the time when the network may still route the address to another
+    /// Like [`Self::set_active_node`], but for a floating IP that the network may still route to another
     /// node. Each reply then leaves through the node that received the client's last packet.
     ///
     /// # Errors

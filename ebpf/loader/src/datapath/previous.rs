@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::io::attach_point::{AttachError, AttachPoint, Hook};
 use crate::io::{attach, bpffs, flows};
 
-/// Another map layout whose programs are still attached.
+/// The map layout of an earlier build whose programs are still attached.
 #[derive(Debug)]
 pub(super) struct PreviousLayout {
     pub pins: PathBuf,
@@ -44,7 +44,7 @@ impl PreviousLayout {
         self.hook
     }
 
-    /// The pin directory of the layout's flows, if this build can read them.
+    /// The directory in which this layout's flow tables are pinned. `None` if this build cannot read them.
     pub fn flows(&self) -> Option<&PathBuf> {
         flows::is_readable(self.layout).then_some(&self.pins)
     }

@@ -16,7 +16,7 @@ use crate::core::slots::{Slot, SlotAllocator};
 use crate::core::{history, rows};
 use crate::tables::{SyncReport, Tables};
 
-/// The location of a group's rows and tasks in the arrays.
+/// Where the eBPF arrays store the lookup table and the task list that a group of ports shares.
 #[derive(Debug, Clone, Copy)]
 struct GroupLocation {
     rows_base: u32,
@@ -31,7 +31,8 @@ impl Datapath {
     pub(super) fn publish(&mut self, tables: &Tables, report: &mut SyncReport) -> Result<(), DatapathError> {
         let mut groups = groups(tables, &mut report.refused);
         self.add_history(&mut groups)?;
-        // After an error, nothing counts as written, so the next sync rewrites everything.
+        // Take the record of what is written. If this sync fails, the record stays empty, and the next sync
+        // rewrites everything.
         let written = std::mem::take(&mut self.written);
         let mut slots = SlotAllocator::new(written, self.maps.published.actual.values(), &groups);
         for group in &groups {
@@ -52,8 +53,8 @@ impl Datapath {
         Ok(())
     }
 
-    /// Merges each group's tasks with the list that its ports have now. The kernel keeps that list while the
-    /// agent restarts.
+    /// Merges each group's desired tasks into its current task list, so that the list keeps its history of
+    /// changes. The current list is in the kernel, so it survives a restart of the agent.
     fn add_history(&self, groups: &mut [Group<'_>]) -> Result<(), DatapathError> {
         let now = Self::now()?;
         let lists = self.written.lists();
@@ -64,7 +65,8 @@ impl Datapath {
                 .filter_map(|(key, _)| self.maps.published.actual.get(key));
             let Some(port) = actual.max_by_key(|port| port.version) else {
                 if self.previous.is_some() {
-                    // The port's history is in the maps of another layout, and may have a recent change.
+                    // The port's task list is in the previous layout's maps. Assume that it has changed
+                    // recently.
                     group.version = history::next_version(0, now);
                 }
                 continue;
@@ -86,7 +88,8 @@ impl Datapath {
         Ok(())
     }
 
-    /// Writes the list and the table, unless they exist. Returns `None` if the list does not fit.
+    /// Writes a group's task list and lookup table, unless they are already written. Returns `None` if the
+    /// list does not fit.
     fn write_group(
         &mut self,
         group: &Group<'_>,
@@ -149,7 +152,8 @@ impl Datapath {
         })
     }
 
-    /// The first slot and length of the group's current list, unless another port shares the list.
+    /// Returns the first slot and length of the group's current task list. Returns `None` if a port outside
+    /// the group uses the list too.
     fn exclusive_list(&self, group: &Group<'_>) -> Option<(u32, u32)> {
         let actual = &self.maps.published.actual;
         let group_keys: BTreeSet<&PublishedKey> = group.ports.iter().map(|(key, _)| key).collect();

@@ -1,4 +1,5 @@
-//! Announces this node's displaced flows, and removes expired routes. `core/routes.rs` has the rules.
+//! Announces this node's *displaced* flows: those whose hash now selects another node. Other nodes store the
+//! announcements as flow routes. Also removes expired routes. `core/routes.rs` has the rules.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,8 +19,8 @@ use crate::io::raw_map::{RawMap, bytes, from_bytes};
 const BURST_SIZE: usize = 64;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Maintains the flow routes through its own map handles, so that it can run beside [`Datapath::sync`]. All
-/// methods block.
+/// Announces and expires flow routes. It has its own map handles, so it can run concurrently with
+/// [`Datapath::sync`]. All methods block.
 #[derive(Debug)]
 pub struct FlowRoutes {
     node: u32,
@@ -137,7 +138,8 @@ impl FlowRoutes {
         Ok(())
     }
 
-    /// The flow's published port, and the value of `RouteKey::dedicated` for it.
+    /// Looks up the flow's published port. Also returns 1 if the port is on a dedicated floating IP, or else
+    /// 0 (see `RouteKey::dedicated`).
     fn port(&self, key: RouteKey) -> Result<Option<(PublishedValue, u8)>, DatapathError> {
         for dedicated in [1, 0] {
             if let Some(port) = self.published.read(&RouteKey { dedicated, ..key }.port())? {

@@ -42,7 +42,7 @@ pub struct FlowSample {
     pub bytes: u64,
 }
 
-/// Keeps packet sampling enabled until it is dropped.
+/// A guard that keeps packet sampling enabled. Dropping the guard stops the sampling.
 pub struct Watch {
     programs: ProgramArray<MapData>,
     samples: RingBuf<MapData>,

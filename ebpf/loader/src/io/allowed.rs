@@ -14,12 +14,12 @@ use crate::core::contents::address;
 use crate::io::table::{MapsError, is_absent, open};
 
 const NAME: &str = "ALLOWED";
-/// Bits of a key before the address.
+/// The number of key bits that precede the address. They hold the set's number.
 const SET_BITS: u32 = 32;
-/// Bits of a key before the IPv4 part of a mapped address.
+/// The number of key bits that precede the IPv4 part of an IPv4-mapped address.
 const MAPPED_BITS: u32 = SET_BITS + 96;
 
-/// A prefix length in bits, and the key.
+/// One entry of the map: the prefix length in bits, and the key.
 type Prefix = (u32, AllowedKey);
 
 pub struct AllowedSets {
@@ -95,7 +95,7 @@ impl AllowedSets {
     }
 }
 
-/// The entries of a set.
+/// Converts the networks of the set `number` to map entries.
 fn prefixes(number: u32, networks: &[IpNet]) -> BTreeSet<Prefix> {
     let prefix = |network: &IpNet| {
         let (before, key_bit) = match network.addr() {

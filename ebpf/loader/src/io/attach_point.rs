@@ -19,7 +19,7 @@ pub enum Hook {
     Clsact,
 }
 
-/// A program on the ingress of an interface.
+/// A program and the interface to whose ingress it is attached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AttachPoint {
     pub program: Program,
@@ -40,7 +40,7 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// The name of the link's pin, or of the directory that records a filter.
+    /// The file name that records this attachment: a pinned link for tcx, or an empty directory for clsact.
     fn file_name(self) -> String {
         let kind = match self.hook {
             Hook::Tcx => "link",

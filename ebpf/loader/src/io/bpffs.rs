@@ -35,7 +35,8 @@ pub fn list(directory: &Path) -> Result<Vec<String>, FileError> {
     default_if_not_found(names).on_file("list pin directory", directory)
 }
 
-/// Lists the pin directories of all layouts. Their names are `v` plus the layout's number.
+/// Lists the pin directories, one for each version of the map layout. Each is named `v` plus the version
+/// number.
 pub fn layouts(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     let names = list(directory)?.into_iter();
     Ok(names
@@ -44,7 +45,7 @@ pub fn layouts(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
         .collect())
 }
 
-/// Lists the pin directories of the other layouts.
+/// Lists the pin directories beside `directory`, which belong to other versions of the map layout.
 pub fn siblings(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     let Some(parent) = directory.parent() else {
         return Ok(Vec::new());

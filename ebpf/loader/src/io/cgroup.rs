@@ -47,7 +47,7 @@ pub enum CgroupError {
     Pin { path: PathBuf, source: PinError },
 }
 
-/// Programs that work only together.
+/// A group of socket programs that work only if all of them are attached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
     /// Translates destinations, and hides the translation from the process.
@@ -59,7 +59,7 @@ pub enum Group {
 impl Group {
     pub const ALL: [Group; 2] = [Group::Dial, Group::Guard];
 
-    /// Names of the programs, and the system calls that they see.
+    /// The name of each program in the group, with the system call that it hooks.
     const fn programs(self) -> &'static [(&'static str, Call)] {
         match self {
             // The reverse translation comes first, so that no process sees a translated address.
@@ -128,7 +128,7 @@ fn attach_one(object: &mut Ebpf, pins: &Path, program: &'static str) -> Result<(
         path: root.clone(),
         source,
     };
-    // Links always coexist with those of other owners, despite the mode's name.
+    // Despite its name, `Single` does not exclude other tools' programs: links always coexist.
     let id = loaded.attach(cgroup, CgroupAttachMode::Single).map_err(failed)?;
     let link = loaded.take_link(id).map_err(failed)?;
     let link: FdLink = link

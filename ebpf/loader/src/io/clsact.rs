@@ -20,9 +20,10 @@ use crate::io::object;
 
 const PRIORITY: u16 = 1;
 
-/// The filter's handle: `0x736b65` ("ske") plus one byte for the layout. Filters of two layouts can thus
-/// coexist during an upgrade, and the kernel runs the newer filter first. The handle is high because other
-/// tools number their handles from 1, and an equal handle would replace their filter.
+/// Returns the tc handle of Skep's filter: `0x736b65` ("ske") followed by one byte for the map layout's
+/// version. Filters of two layouts can thus coexist during an upgrade, and the kernel runs the newer filter
+/// first. The handle is high because other tools number their handles from 1, and an equal handle would
+/// replace their filter.
 fn handle(pins: &Path) -> TcHandle {
     let last = bpffs::version(pins).map_or(0, |layout| (layout & 0xff) as u16);
     TcHandle::new(0x736b, 0x6500 | last)

@@ -12,7 +12,7 @@ use crate::io::raw_map::{AddOutcome, RawMap, RawMapError, bytes, from_bytes};
 use crate::tables::TableUsage;
 
 pub const ESTABLISHED: &str = "FLOWS";
-/// The table for UDP flows that exceed their sender's quota.
+/// The name of the table for half-open UDP flows that exceed their sender's quota.
 const BUSY: &str = "HALF_OPEN_BUSY";
 /// The names of the half-open tables, in the order of [`HalfOpen`], followed by [`BUSY`].
 pub const HALF_OPEN: [&str; 4] = ["HALF_OPEN", "HALF_OPEN_UDP", "HALF_OPEN_VIP", BUSY];
@@ -88,13 +88,14 @@ impl HalfOpenTables {
         Ok(Self([connections?, datagrams?, inside?, busy?]))
     }
 
-    /// The usual table for this flow.
+    /// Returns the half-open table for this flow's kind and protocol. Never returns the table for flows over
+    /// their quota.
     pub fn table_for(&self, key: &FlowKey) -> &FlowTable {
         &self.0[HalfOpen::of(key.kind, key.protocol) as usize]
     }
 }
 
-/// The time of the last failed insert into the established table.
+/// The map that stores when an insert into the table of established flows last failed.
 #[derive(Debug)]
 pub struct Pressure(RawMap);
 
@@ -111,9 +112,10 @@ impl Pressure {
     }
 }
 
-/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow
-/// entries have changed, it also needs two converters: one in [`copy_from_layout`], and one in the programs'
-/// `flows::adopt`.
+/// Whether this build can read the flow tables of a map layout.
+///
+/// When you add a layout, accept its predecessor here. If the flow entries have changed, also convert them in
+/// [`copy_from_layout`] and in the eBPF programs' `flows::adopt`.
 pub fn is_readable(layout: u32) -> bool {
     layout == LAYOUT
 }

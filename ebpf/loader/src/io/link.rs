@@ -14,7 +14,7 @@ use skep_common::{FileContext, FileError};
 const BPF_OBJ_GET: libc::c_int = 7;
 const BPF_LINK_UPDATE: libc::c_int = 29;
 
-/// Head of `union bpf_attr` for BPF_OBJ_GET.
+/// The leading fields of `union bpf_attr` for BPF_OBJ_GET.
 #[repr(C)]
 #[derive(Default)]
 struct Get {
@@ -23,7 +23,7 @@ struct Get {
     flags: u32,
 }
 
-/// The head of `union bpf_attr` for BPF_LINK_UPDATE.
+/// The leading fields of `union bpf_attr` for BPF_LINK_UPDATE.
 #[repr(C)]
 #[derive(Default)]
 struct Update {

@@ -63,8 +63,8 @@ pub fn check(pins: &Path) -> Result<(), MapsError> {
     Ok(())
 }
 
-/// Takes over the maps that open connections depend on from other layouts. A map is taken over only if its
-/// keys and values have the same sizes.
+/// Reuses some maps of an older layout, because open connections depend on them. A map is reused only if its
+/// key and value sizes are unchanged.
 pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
     const SHARED: [&str; 2] = ["DIALED", "ROUTES"];
     for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {
@@ -98,13 +98,14 @@ macro_rules! tables {
                 Ok(Self { $($field: Table::open(object, $name)?,)+ })
             }
 
-            /// Writes missing and changed entries, each before the entries that refer to it. Returns their
-            /// number.
+            /// Writes missing and changed entries, and returns their number. An entry is written before any
+            /// entry that refers to it.
             pub fn add(&mut self, desired: &Contents) -> Result<usize, MapsError> {
                 Ok(0 $(+ self.$field.add(&desired.$field)?)+)
             }
 
-            /// Removes the entries that are not in `desired`, in the opposite order. Returns their number.
+            /// Removes the entries that are not in `desired`, and returns their number. Visits the maps in
+            /// the reverse order of `add`.
             pub fn prune(&mut self, desired: &Contents) -> Result<usize, MapsError> {
                 Ok(prune!(self desired $($field)+))
             }
@@ -156,7 +157,8 @@ impl Maps {
         })
     }
 
-    /// Clears the marks of nodes that are being removed. A node that is not in the tables yet keeps its mark.
+    /// Clears the liveness marks of the nodes that are in the kernel's node table but not in `nodes`. A node
+    /// that is not in that table yet keeps its mark.
     pub fn unmark_all_but(&mut self, nodes: &BTreeMap<u32, NodeValue>) -> Result<(), MapsError> {
         for node in self
             .contents
@@ -170,7 +172,7 @@ impl Maps {
         Ok(())
     }
 
-    /// Stores the node's own outer address, in network order. 0 means that it is unknown.
+    /// Stores this node's underlay address, in network order. 0 means that it is unknown.
     pub fn set_own_underlay(&mut self, address_be: u32) -> Result<(), MapsError> {
         set(&mut self.own_underlay, "OWN_UNDERLAY", 0, &[address_be])
     }
@@ -189,14 +191,15 @@ impl Maps {
         set(&mut self.tasks, "TASKS", base, tasks)
     }
 
-    /// The port's list, including its retired records.
+    /// Reads a published port's task list, including the records of tasks that were removed.
     pub fn read_tasks(&self, port: &PublishedValue) -> Result<Vec<TaskValue>, MapsError> {
         let slots = port.tasks_base..port.tasks_base + port.records();
         let tasks: Result<_, _> = slots.map(|slot| self.tasks.get(&slot, 0)).collect();
         tasks.map_err(|source| MapsError::Read { map: "TASKS", source })
     }
 
-    /// Records that no flow has a SNAT port. Call it only while the flow tables are empty.
+    /// Records that no flow uses a substitute (SNAT) client port. Call it only while the flow tables are
+    /// empty.
     pub fn begin_without_flows(&mut self) -> Result<(), MapsError> {
         set(&mut self.own_ports, "OWN_PORTS", 0, &[1])
     }

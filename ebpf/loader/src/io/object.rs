@@ -19,19 +19,19 @@ use crate::io::flows::HALF_OPEN;
 use crate::io::netns::{self, CookieError};
 use crate::io::program_cache;
 
-/// The output of `cargo xtask build-ebpf`. It is empty in a debug build if that output is missing: see
-/// `build.rs`.
+/// The compiled eBPF programs, from `cargo xtask build-ebpf`. In a debug build, this is empty if they have
+/// not been built: see `build.rs`.
 pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT"));
 
 /// The kernel's own type information. The file is missing if the kernel was built without
 /// `CONFIG_DEBUG_INFO_BTF`.
 const KERNEL_BTF: &str = "/sys/kernel/btf/vmlinux";
 
-/// The maps through which the programs read the previous layout's tables, each with the name of that table's
-/// pin.
+/// The maps that give the programs access to the previous layout's tables during an upgrade. Each pair is the
+/// map's name in this build, and the name of the old table's pin.
 const PREVIOUS_MAPS: [(&str, &str); 2] = [("FLOWS_BEFORE", "FLOWS"), ("FRAGMENTS_BEFORE", "FRAGMENTS")];
-/// The maps for the previous layout's half-open tables, in the order of [`HALF_OPEN`]. `HALF_OPEN_BUSY` has
-/// no such map, so its flows are found only after they are copied.
+/// The maps that give access to the previous layout's half-open tables, in the order of [`HALF_OPEN`].
+/// `HALF_OPEN_BUSY` is left out, so the programs find its flows only after user space has copied them.
 const PREVIOUS_HALF_OPEN_MAPS: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFORE"];
 
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +67,7 @@ pub fn check_programs() -> Result<(), ObjectError> {
     OBJECT.first().map(drop).ok_or(ObjectError::NotBuilt)
 }
 
-/// The programs of the object.
+/// The eBPF programs that are attached to network interfaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Program {
     Container,
@@ -107,7 +107,8 @@ pub struct Source<'a> {
     /// The pin directory. Existing maps are reused, and missing maps are created and pinned.
     pub pins: &'a Path,
     pub max_flows: u32,
-    /// Whether another layout's programs handle the packets until the gate opens.
+    /// Whether this is an upgrade in which the previous layout's programs handle all packets until the new
+    /// maps are filled.
     pub gated: bool,
     /// The pin directory of another layout, whose flows the programs also look up.
     pub previous_flows: Option<&'a Path>,
@@ -160,7 +161,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
         .override_global("PROBE_PORT_BE", &config.probe_port_be, true)
         .override_global("DATA_PORT_BE", &config.data_port_be, true)
         .override_global("NODE_COOKIE", &cookie, true)
-        // A socket storage map cannot declare that it is pinned.
+        // `DIALED` is a socket storage map, which cannot be declared as pinned. So set its pin path here.
         .map_pin_path("DIALED", source.pins.join("DIALED"));
     if let Some(previous) = source.previous_flows {
         for (map, old) in PREVIOUS_MAPS {

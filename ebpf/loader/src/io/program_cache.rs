@@ -16,7 +16,8 @@ use skep_common::{FileError, chain};
 
 use crate::io::bpffs;
 
-/// Name prefixes for program pins, for the directory with the hash, and for temporary map pins.
+/// The name prefix of a cached program's pin. The next two prefixes are for the directory that records the
+/// hash, and for temporary map pins.
 const PROGRAM_PREFIX: &str = "program_";
 const STAMP_PREFIX: &str = "build_";
 const TEMPORARY_PREFIX: &str = "lent_";
@@ -115,7 +116,8 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
     for id in ids {
         let info = MapInfo::from_id(id)?;
         let name = info.name_as_str().unwrap_or_default();
-        // The constants are part of the hash, and nobody writes them.
+        // Skip the constants (`.rodata`): the hash covers them, and they never change. Also skip maps that
+        // already have a pin.
         if name.starts_with(".rodata")
             || MapInfo::from_pin(pins.join(name)).is_ok_and(|pinned| pinned.id() == id)
         {

@@ -19,7 +19,8 @@ const DELETE: c_int = 3;
 const LOOKUP_BATCH: c_int = 24;
 /// BPF_NOEXIST: insert only if the key is absent (linux/bpf.h).
 const NOEXIST: u64 = 1;
-/// Entries per system call. The kernel returns ENOSPC if one hash bucket has more.
+/// The initial number of entries to read per system call. The kernel returns ENOSPC if one hash bucket has
+/// more.
 const BATCH_SIZE: u32 = 4096;
 const MAX_BATCH_SIZE: u32 = 1 << 20;
 

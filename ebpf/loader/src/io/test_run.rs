@@ -10,7 +10,7 @@ use skep_ebpf_common::{DropReason, VERDICT_DROP, VERDICT_PASS, VERDICT_REDIRECT}
 
 use crate::io::object::{self, ObjectError, Program};
 
-/// Offsets in `struct __sk_buff` (linux/bpf.h).
+/// The offsets of the fields `ifindex` and `cb` in `struct __sk_buff` (linux/bpf.h).
 const IFINDEX: usize = 40;
 const CB: usize = 48;
 const GSO_SIZE: usize = 176;

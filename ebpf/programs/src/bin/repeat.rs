@@ -12,13 +12,14 @@ use aya_ebpf::macros::{classifier, map};
 use aya_ebpf::maps::{Array, ProgramArray};
 use aya_ebpf::programs::TcContext;
 
-/// Ethernet, IPv4 and TCP without options.
+/// The total length of the Ethernet, IPv4 and TCP headers without options.
 const HEADERS_LENGTH: u32 = 54;
 
-/// The headers that every packet begins with; the rest is never read.
+/// The headers that every test packet begins with. The rest of the packet is never read.
 #[map]
 static HEADERS: Array<[u8; 64]> = Array::with_max_entries(1, 0);
-/// The next, first and last port, and the port's offset in the packet.
+/// The state for cycling through a range of ports: the next, the first and the last port, and the offset of
+/// the port in the packet.
 #[map]
 static WALK: Array<[u32; 4]> = Array::with_max_entries(1, 0);
 /// The VNI and peer (host order) for packets from another node. Both are 0 for other packets.
@@ -66,7 +67,7 @@ fn prepare(context: &TcContext) -> Option<()> {
     Some(())
 }
 
-/// The baseline, which measures the overhead of `repeat`.
+/// An empty program. Running it measures the overhead of `repeat` itself.
 #[classifier]
 pub fn nothing(_: TcContext) -> i32 {
     TC_ACT_UNSPEC

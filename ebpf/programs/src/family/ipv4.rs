@@ -51,7 +51,7 @@ impl Ip for u32 {
         self
     }
 
-    /// RFC 1122, 3.2.1.3.
+    /// Whether the address is valid only within one host (RFC 1122, 3.2.1.3).
     #[inline(always)]
     fn is_host_local(self) -> bool {
         let first = self.to_ne_bytes()[0];
@@ -126,8 +126,8 @@ impl Ip for u32 {
         })
     }
 
-    /// Both errors are "destination unreachable": code 3 for the port, and code 4 for "fragmentation needed"
-    /// (RFC 1191).
+    /// Builds a "destination unreachable" header. Its code is 3 for "port unreachable", and 4 for
+    /// "fragmentation needed" (RFC 1191).
     #[inline(always)]
     fn error_header(error: IcmpError) -> [u8; 8] {
         match error {
@@ -187,8 +187,8 @@ impl Ip for u32 {
         packet.store(L3 + offset, &to.to_ne_bytes())
     }
 
-    /// The sum over an IP header does not change when an address and the header's own checksum change
-    /// together, so the ICMP checksum stays.
+    /// Replaces the address, and updates the quoted IP header's checksum. The two changes cancel out in the
+    /// ICMP checksum, so that needs no update.
     #[inline(always)]
     fn replace_quoted<P: Packet>(
         packet: &mut P,

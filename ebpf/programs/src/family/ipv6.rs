@@ -122,7 +122,7 @@ impl Ip for Address {
             length: u16::from_be_bytes([b[4], b[5]]).saturating_add(40),
             protocol: b[6],
             l4: (L3 + 40) as u8,
-            // Only senders fragment.
+            // In IPv6, routers never fragment packets.
             dont_fragment: 1,
             form: FORM_WHOLE,
             ..Headers::default()

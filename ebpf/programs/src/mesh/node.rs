@@ -16,7 +16,7 @@ pub enum Packet {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Health {
     Up,
-    /// The node was silent or gone recently, so new flows went to other nodes.
+    /// The node or its agent was down recently, so new flows went to other nodes.
     Recovering,
     /// The node's agent is down, but its kernel still forwards.
     Silent,
@@ -24,7 +24,7 @@ pub enum Health {
 }
 
 impl Health {
-    /// `mark` is the node's value in `MARKS`, or 0.
+    /// Converts a node's value in `MARKS` to its status. `mark` is 0 if the node has no entry.
     #[inline(always)]
     pub const fn of(mark: u32, now_s: u32) -> Self {
         match mark {
@@ -40,12 +40,13 @@ impl Health {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Action {
-    /// Look for the flow on this node. Never the result of `mesh::decide`.
+    /// Look for the flow on this node. This is an intermediate step: `mesh::decide` never ends with it.
     #[default]
     Visit,
     /// Deliver the packet to the task that [`Node::has_flow`] found.
     Deliver,
-    /// Open a flow at the task of [`Node::can_open`].
+    /// Open a new flow. It goes to the first local task that was found able to accept it; see
+    /// [`Node::can_open`].
     Open,
     /// Forward the packet to [`State::target`].
     Forward,
@@ -53,13 +54,15 @@ pub enum Action {
     Miss,
     /// No task has the flow or can open it.
     Refuse,
-    /// The flow is indistinguishable from another flow at every available task.
+    /// The flow cannot be opened, because every available task already has another flow with the same
+    /// addresses and ports.
     Collision,
     /// Drop the packet, because the search has exceeded its rate limit.
     Throttle,
 }
 
-/// The state of one packet. In the kernel it is stored in a map, whose contents the verifier does not track.
+/// The state of the task selection for one packet. In the kernel it is stored in a map, so that the verifier
+/// does not track its contents.
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(C)]
 pub struct State {
@@ -70,7 +73,8 @@ pub struct State {
     pub unsettled: bool,
 }
 
-/// One node's tables, as seen for one packet. Tasks are identified by their index in the port's list.
+/// Access to one node's tables while it handles one packet. Tasks are identified by their index in the
+/// published port's task list.
 pub trait Node {
     fn index(&self) -> u32;
     fn now_s(&self) -> u32;
@@ -83,28 +87,29 @@ pub trait Node {
     fn version(&self) -> u32;
     /// The flow's row in the current version.
     fn row(&self) -> &Row;
-    /// A task of the current version.
+    /// Returns the task at `index` in the current task list.
     fn task(&self, index: u32) -> Option<Candidate>;
 
     /// Whether this local task has the flow.
     fn has_flow(&mut self, task: u32) -> bool;
     /// Calls [`Node::has_flow`] for all local tasks, until one has the flow.
     fn scan(&mut self) -> bool;
-    /// Whether [`Node::has_flow`] has seen a task that is not draining and can accept the flow. The first
-    /// such task gets the flow.
+    /// Whether one of the tasks that [`Node::has_flow`] has checked so far can accept a new flow and is not
+    /// draining. The first such task gets the flow.
     fn can_open(&self) -> bool;
 
     fn route(&mut self) -> Option<RouteValue>;
     /// Removes the route that [`Node::route`] returned.
     fn remove_route(&mut self);
 
-    /// Calls `mesh::visit`. The kernel needs a separate function for it.
+    /// Calls `mesh::visit`. This is a trait method so that the eBPF program can put the call into a separate
+    /// function.
     fn visit(&mut self);
     /// Calls `search::step` while the action is [`Action::Miss`].
     fn search(&mut self);
 }
 
-/// The task in a column of the current row.
+/// Returns the task at one position (column) of the flow's current row.
 #[inline(always)]
 pub fn task_in<N: Node>(node: &N, column: usize) -> Option<Candidate> {
     node.task(u32::from(*column_of(&node.row().tasks, column)?))

@@ -13,26 +13,26 @@ use super::node::{Action, Health, Node, Packet, task_in};
 pub mod phase {
     /// The first live node of the row.
     pub const FIRST: u8 = 0;
-    /// The entry node itself. The next four phases skip it.
+    /// The entry node itself. The next four phases skip that node.
     pub const ENTRY: u8 = 1;
     /// The rest of the row.
     pub const ROW: u8 = 2;
-    /// The nodes that have left the row, latest first.
+    /// The nodes that used to be in the row, starting with the one that left last.
     pub const HISTORY: u8 = 3;
     /// Like `ROW` and `HISTORY`, but for the row that the flow had before the port's affinity changed.
     pub const OTHER_ROW: u8 = 4;
     pub const OTHER_HISTORY: u8 = 5;
     /// The flow is new. The first node of the row that can accept the flow opens it.
     pub const OPEN: u8 = 6;
-    /// Like `OPEN`, but for silent nodes. Their tasks are probably running, but no agent would report a
-    /// failure.
+    /// Like `OPEN`, but for nodes whose agent is down. Their tasks are probably running, but nobody would
+    /// report a failure.
     pub const OPEN_SILENT: u8 = 7;
-    /// No node of the row accepted the flow. The first node chooses a task by its own list, which may be
-    /// newer.
+    /// No node of the row accepted the flow. The row's first node now chooses a task from its own task list,
+    /// which may be newer than the entry node's.
     pub const DELEGATE: u8 = 8;
 }
 
-/// The column of a cursor that has not visited any column yet. The next column is 0.
+/// The initial value of a cursor's column. Advancing it wraps around to column 0.
 const START: u8 = u8::MAX;
 
 /// Access to earlier versions of a port's task list.
@@ -40,12 +40,13 @@ pub trait History: Node {
     fn has_affinity_changed(&self) -> bool;
     /// Whether the node is still a member of the swarm.
     fn is_member(&self, node: u32) -> bool;
-    /// Ranks the tasks of `version`, for the flow's row or its `other` row. Returns `false` if the rate limit
-    /// is exceeded.
+    /// Computes the flow's row for one `version` of the task list. With `other`, uses the row that the
+    /// opposite affinity setting would select. Returns `false` if the rate limit is exceeded.
     fn rank(&mut self, version: u32, other: bool) -> bool;
-    /// The node in a column of the last ranking, or 0.
+    /// Returns the node in this column of the row that `rank` computed last, or 0 if there is none.
     fn ranked_node(&self, column: usize) -> u32;
-    /// Returns the max `Ranking::eviction` over all task records. The last call to `rank` must have been for
+    /// Returns the latest version, up to `version`, in which a node may have left the row. This is the
+    /// maximum of `Ranking::eviction` over all task records. The last call to `rank` must have been for
     /// `version`.
     fn last_eviction(&mut self, version: u32) -> u32;
 }
@@ -74,7 +75,7 @@ pub fn step<N: History>(node: &mut N) {
     }
 }
 
-/// Returns `None` if the rate limit is exceeded.
+/// Advances the search for an existing flow by one position. Returns `None` if the rate limit is exceeded.
 #[inline(always)]
 fn step_lookup<N: History>(node: &mut N) -> Option<()> {
     let column = next_column(node);
@@ -95,7 +96,8 @@ fn step_lookup<N: History>(node: &mut N) -> Option<()> {
         return Some(());
     }
     if matches!(cursor.phase, phase::HISTORY | phase::OTHER_HISTORY) {
-        // The packet has visited all nodes of the next version already.
+        // Skip a node that is also in the row of the next newer version, because the packet has visited it
+        // already.
         node.rank(version + 1, other).then_some(())?;
         if (0..COLUMNS).any(|column| node.ranked_node(column) == target) {
             return Some(());
@@ -106,7 +108,8 @@ fn step_lookup<N: History>(node: &mut N) -> Option<()> {
     Some(())
 }
 
-/// Moves the cursor to the last version before `version` in which the row may have had another node.
+/// Moves the cursor back to the newest version before `version` whose row may have contained a different
+/// node.
 #[inline(always)]
 fn step_back<N: History>(node: &mut N, version: u32, other: bool) -> Option<()> {
     if !is_recent(node.version(), node.now_s()) {
@@ -182,8 +185,8 @@ fn next_column<N: History>(node: &mut N) -> usize {
     usize::from(cursor.column)
 }
 
-/// Limits the CPU time that the searches on one CPU spend on ranking, because anybody can send packets of
-/// unknown flows.
+/// A per-CPU rate limit for the ranking of tasks during searches. It is needed because anybody can trigger a
+/// search by sending packets of unknown flows.
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(C)]
 pub struct Budget {
@@ -192,10 +195,10 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Ranked records per second: about a fifth of a CPU.
+    /// How many task records may be ranked per second. This takes about a fifth of a CPU.
     const RATE: u32 = 20_000_000;
 
-    /// Returns `false` if the budget of the second `now_s` is exhausted.
+    /// Deducts `records` from the budget for the second `now_s`. Returns `false` if that budget is exhausted.
     #[inline(always)]
     pub fn spend(&mut self, records: u32, now_s: u32) -> bool {
         if self.second != now_s {

@@ -80,7 +80,7 @@ impl CertificateStore {
             .map(drop)
     }
 
-    /// Stores an order that has not been placed yet. There is at most one order per set of names.
+    /// Stores an order before it is sent to the ACME server. There is at most one order per set of names.
     pub async fn create_order(&self, names: &Names, key: String, progress: &Progress) -> StoreResult {
         let title = title(names);
         let name = object_name("gateway-order", &title, title.as_bytes());
@@ -95,7 +95,7 @@ impl CertificateStore {
     /// Stores an order's progress. Fails if another leader has changed the order meanwhile.
     pub async fn save_progress(&self, order: &Order, progress: &Progress) -> StoreResult {
         let mut spec = order.spec.clone();
-        // The data cannot change, and need not be written to the log again.
+        // Leave out the secret's data. It cannot change, and need not be written to the Raft log again.
         spec.data = Bytes::new();
         spec.labels
             .insert(PROGRESS_LABEL.to_string(), progress_json(progress));

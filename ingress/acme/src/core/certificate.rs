@@ -16,9 +16,9 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 pub struct Certificate {
     /// The certificate's names, in lower case. `*.example.com` is a wildcard.
     pub names: BTreeSet<String>,
-    /// Unix seconds.
+    /// The start of the validity period, in Unix seconds.
     pub not_before: i64,
-    /// Unix seconds.
+    /// The end of the validity period, in Unix seconds.
     pub not_after: i64,
     /// The id by which an ACME server knows the certificate (RFC 9773, 4.1). Empty if the certificate has no
     /// such id.
@@ -41,6 +41,8 @@ pub enum CertificateError {
     UnsupportedKey(String),
 }
 
+/// Parses the leaf certificate of a PEM chain.
+///
 /// # Errors
 /// The text contains no certificate that browsers could use.
 pub fn read(pem: &[u8]) -> Result<Certificate, CertificateError> {

@@ -31,7 +31,7 @@ pub struct DesiredCertificate {
 #[derive(Debug, Default)]
 struct StackNames {
     sets: Vec<Names>,
-    /// The names that a router of the stack may match.
+    /// The names that one of the stack's routers may match.
     routed: Names,
 }
 

@@ -23,7 +23,7 @@ use super::progress::Progress;
 
 pub const ACME_LABEL: &str = "skep.gateway.acme";
 pub const PROGRESS_LABEL: &str = "skep.gateway.progress";
-/// Value of [`ACME_LABEL`] for a certificate that came from another program's account.
+/// The value of [`ACME_LABEL`] for a certificate that was imported from another ACME client.
 pub const IMPORTED: &str = "imported";
 
 #[derive(Clone, Debug, Default)]
@@ -34,8 +34,8 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// The readable certificates, except those superseded by a certificate that covers their names and
-    /// expires later.
+    /// Returns the certificates that can be parsed. Leaves out a certificate if another one covers its names
+    /// and expires later.
     pub fn newest(&self) -> impl Iterator<Item = (&StoredCertificate, &Certificate)> {
         let by_name = self.by_name();
         self.readable().filter(move |(_, old)| {
@@ -63,12 +63,12 @@ impl Inventory {
     }
 }
 
-/// The readable certificates, by each of their names. A wildcard counts as a name.
+/// An index of the parsed certificates by host name. A wildcard counts as a name.
 #[derive(Debug)]
 pub struct NameIndex<'a>(BTreeMap<&'a str, Vec<(&'a StoredCertificate, &'a Certificate)>>);
 
 impl<'a> NameIndex<'a> {
-    /// Certificates that cover a name, whether valid or not.
+    /// Returns the certificates that cover a name, including those that are not currently valid.
     pub fn covering(
         &self,
         name: &str,
@@ -89,7 +89,7 @@ pub struct StoredCertificate {
     pub title: String,
     /// Raft index of the last change.
     pub version: u64,
-    /// Unix seconds.
+    /// When the secret was created, in Unix seconds.
     pub created_at: i64,
     /// The ACME server that issued the certificate, or [`IMPORTED`]. `None` for a user's own certificate,
     /// which Skep never renews or removes.

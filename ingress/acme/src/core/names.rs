@@ -7,10 +7,11 @@ use ring::digest::{SHA256, digest};
 
 pub type Names = BTreeSet<String>;
 
-/// Max characters of the descriptive part of a secret's name. The whole name is limited to 64.
+/// The max length of the descriptive part of a secret's name, in characters. The whole name is limited to 64.
 const MAX_DESCRIPTION_CHARS: usize = 36;
 
-/// The wildcard that covers a name. A wildcard stands for one label (RFC 9525, 6.3).
+/// Returns the wildcard that covers a name, such as `*.example.com` for `shop.example.com`. A wildcard stands
+/// for one label (RFC 9525, 6.3).
 pub fn wildcard(name: &str) -> Option<String> {
     name.split_once('.').map(|(_, parent)| format!("*.{parent}"))
 }

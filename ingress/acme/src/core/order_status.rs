@@ -55,8 +55,8 @@ pub enum OrderAction<'a> {
     Fail(&'a OrderFailure),
 }
 
-/// `applied_index` is the Raft index that all reachable gateways have applied, or `None` if there is no
-/// gateway.
+/// Chooses the next action for an order. `applied_index` is the Raft index that all reachable gateways have
+/// applied, or `None` if there is no gateway.
 pub fn next_action<'a>(
     state: &'a OrderState,
     responses: &[ChallengeResponse],

@@ -15,11 +15,11 @@ use super::rate_limit::{Attempt, Candidate, admit};
 use super::renewal::{Renewals, renew_at};
 use super::settings::is_staging;
 
-/// Max certificates whose renewal info is requested in one pass.
+/// The max number of certificates for which one reconcile pass requests renewal info.
 const MAX_RENEWAL_QUERIES: usize = 5;
 
 pub struct PlanInput<'a> {
-    /// Unix seconds.
+    /// The current time, in Unix seconds.
     pub now: i64,
     /// The ACME server's directory URL, or `None` if ordering is off.
     pub server: Option<&'a str>,
@@ -40,9 +40,9 @@ pub enum Step<'a> {
         id: &'a str,
         reason: &'static str,
     },
-    /// Store an order, to be placed immediately.
+    /// Store a new order, which is then sent to the ACME server immediately.
     Begin { names: Names },
-    /// Store these orders, and remove the failed order that they replace.
+    /// Replace a failed order with several smaller orders, which divide its names among them.
     Split {
         order: &'a Order,
         parts: Vec<(Names, Progress)>,
@@ -134,7 +134,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         planner
     }
 
-    /// Certificates that cover a name, whether valid or not.
+    /// Returns the certificates that cover a name, including those that are not currently valid.
     fn covering(&self, name: &str) -> impl Iterator<Item = &'a StoredCertificate> + use<'a> {
         self.certificates.covering(name).map(|(stored, _)| stored)
     }
@@ -160,8 +160,8 @@ impl<'s, 'a> Planner<'s, 'a> {
             .collect()
     }
 
-    /// The steps for those entries of `due` that the rate limit admits. Each entry is a set of names, with
-    /// its stored order if there is one.
+    /// Returns the steps for the orders in `due` that the rate limit allows now. Each entry of `due` is a set
+    /// of names, with its stored order if there is one.
     fn admitted_steps(&self, due: Vec<(Names, Option<&'a Order>)>) -> Vec<Step<'a>> {
         let PlanInput {
             now,
@@ -219,8 +219,9 @@ impl<'s, 'a> Planner<'s, 'a> {
             || certificate.is_ok_and(|certificate| self.input.now < renew_at(certificate, window))
     }
 
-    /// Partitions the orders into those to continue and those to abandon. The parts of a split order take
-    /// precedence over the original, which still exists if the previous leader did not remove it in time.
+    /// Returns the orders to continue, and the orders to abandon. If a failed order was split into smaller
+    /// ones, those are kept and the original is abandoned. The original can still exist if the previous
+    /// leader did not remove it in time.
     fn partition_orders(&self) -> (Vec<&'a Order>, Vec<&'a Order>) {
         let mut orders: Vec<&Order> = self.input.inventory.orders.iter().collect();
         orders.sort_by_key(|order| (!order.progress.is_in_flight(), order.names.len(), &order.id));
@@ -236,9 +237,9 @@ impl<'s, 'a> Planner<'s, 'a> {
         })
     }
 
-    /// Whether an order is still needed. A placed order continues while any of its names is needed, which
-    /// avoids a second order for those names. An order that is not placed yet must also lie within one
-    /// desired certificate.
+    /// Whether an order is still needed. Once an order has been sent to the server, it continues while any of
+    /// its names is needed, which avoids a second order for those names. Before that, all its names must also
+    /// belong to the same desired certificate.
     fn is_needed(&self, order: &Order) -> bool {
         let index_of = |name: &String| self.desired_index.get(name.as_str());
         let is_open = |name: &String| self.is_missing(name) || self.may_be_renewing(order, name);
@@ -291,7 +292,8 @@ impl<'s, 'a> Planner<'s, 'a> {
         is_replaced || has_expired && !self.in_use.contains(stored.id.as_str())
     }
 
-    /// The certificates issued by the current ACME server, which has renewal info only for these.
+    /// Returns the certificates that the current ACME server issued. The server has renewal info only for
+    /// these.
     fn issued_by_server(&self) -> impl Iterator<Item = (&'a StoredCertificate, &'a Certificate)> + use<'a> {
         let server = self.input.server;
         let inventory = self.input.inventory;
@@ -303,7 +305,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         read.filter(|(_, certificate)| !certificate.id.is_empty())
     }
 
-    /// Id of the certificate that an order for these names renews.
+    /// Returns the id of the certificate that an order for these names would renew.
     fn renewed_by(&self, names: &Names) -> Option<&'a str> {
         let renewed = self
             .issued_by_server()
@@ -333,7 +335,7 @@ impl<'s, 'a> Planner<'s, 'a> {
     }
 }
 
-/// Unix seconds.
+/// Returns when the certificate expires, in Unix seconds.
 fn expires_at(stored: &StoredCertificate) -> i64 {
     stored
         .parsed

@@ -11,7 +11,8 @@ use super::names::Names;
 const RETRY_DELAYS: [i64; 6] = [60, 300, 900, 3600, 4 * 3600, 12 * 3600];
 /// The longest retry delay that a server may request, in seconds.
 const MAX_RETRY_AFTER: i64 = 7 * 24 * 3600;
-/// After this many failures, an order of several names is split. Both ports have been tried by then.
+/// After this many failures, an order for several names is split into smaller orders. By then, validation has
+/// been tried on both port 80 and port 443.
 const SPLIT_AFTER_FAILURES: u32 = 2;
 const MAX_ERROR_CHARS: usize = 1000;
 
@@ -81,7 +82,8 @@ impl Progress {
         let Some(refused) = self.refused.as_ref().filter(|_| is_due) else {
             return Vec::new();
         };
-        // A new order is split again at its first failure.
+        // Start the new orders one failure short of the limit, so that they are split again as soon as they
+        // fail.
         let retry = Progress {
             failures: SPLIT_AFTER_FAILURES - 1,
             ..Progress::new(&self.server)

@@ -13,17 +13,17 @@ const BURST_LIMIT: (usize, i64) = (20, 60);
 /// The long-term limit: a number of orders, and the seconds within which they may be sent. Let's Encrypt
 /// allows 300 in three hours.
 const SUSTAINED_LIMIT: (usize, i64) = (250, 3 * 3600);
-/// A stack must leave one order of [`SUSTAINED_LIMIT`] to other stacks for each `ORDERS_PER_RESERVE` orders
-/// that it sends. A single stack can thus send 200.
+/// For every this many orders that a stack sends, it must leave one order of [`SUSTAINED_LIMIT`] unused for
+/// other stacks. A single stack can thus send at most 200.
 const ORDERS_PER_RESERVE: usize = 4;
-/// For each order that yields no certificate, a stack must leave this many orders to other stacks. A single
-/// stack can thus fail 84 times.
+/// For each of its orders that yields no certificate, a stack must leave this many orders of
+/// [`SUSTAINED_LIMIT`] unused for other stacks. A single stack can thus fail at most 84 times.
 const RESERVE_PER_FAILURE: usize = 2;
 
 /// An order that was sent to the server, whether it was accepted or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// Unix seconds.
+    /// When the order was sent, in Unix seconds.
     pub at: i64,
     /// The stack whose quota the order counts against.
     pub owner: String,
@@ -33,12 +33,12 @@ pub struct Attempt {
 /// An order that could be sent now.
 #[derive(Debug)]
 pub struct Candidate<'a, T> {
-    /// See [`DesiredCertificate::owners`].
+    /// The stacks that need the certificate. See [`DesiredCertificate::owners`].
     pub owners: &'a BTreeSet<String>,
     pub failures: u32,
-    /// The order's names already had a certificate.
+    /// Whether the order's names already had a certificate.
     pub is_renewal: bool,
-    /// The order was chosen earlier, and already has its key.
+    /// Whether the order was admitted earlier, and is already stored with its private key.
     pub is_stored: bool,
     pub value: T,
 }
@@ -57,8 +57,8 @@ impl Attempt {
     }
 }
 
-/// Reconstructs the attempts that a new leader can still see: the last one of each order, and one for each
-/// certificate.
+/// Reconstructs past attempts from the stored state, for a new leader. It finds the last attempt of each
+/// order, and one attempt for each certificate.
 pub fn recover_attempts(inventory: &Inventory, desired: &[DesiredCertificate]) -> Vec<Attempt> {
     let owners = desired.iter().flat_map(|certificate| {
         certificate

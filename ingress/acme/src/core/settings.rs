@@ -53,7 +53,7 @@ pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
             return Policy::Blocked(text);
         }
     };
-    // An ACME server connects only to these ports (RFC 8555, 8.3; RFC 8737, 3).
+    // An ACME server validates challenges only on ports 80 and 443 (RFC 8555, 8.3; RFC 8737, 3).
     if let Some(port) = [80, 443].into_iter().find(|port| !is_published(gateway, *port)) {
         return Policy::Blocked(format!(
             "port {port} is not published by the gateway: the ACME server would connect to ports 80 and 443"

@@ -16,7 +16,7 @@ use super::inventory::{
 use super::names::title;
 use super::settings::{Policy, is_staging, policy};
 
-/// Explains why a name has no order although ordering is enabled.
+/// The message for a name that has no order yet, although ordering is enabled.
 const QUEUED_MESSAGE: &str = "it waits for its turn: orders are limited, and need a running gateway";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,9 +35,10 @@ pub struct CertificateRow {
     pub names: Vec<String>,
     /// The title by which `skep gateway certificate rm` finds the certificate.
     pub title: String,
-    /// `own`, `imported`, or the ACME server. Empty if there is no certificate yet.
+    /// Where the certificate came from: `own` (the user), `imported`, or the ACME server. Empty if there is
+    /// no certificate yet.
     pub from: String,
-    /// RFC 3339.
+    /// When the certificate expires, in RFC 3339 format.
     pub expires: Option<String>,
     /// `valid`, `expired`, `unreadable`, `ordered` (an order is in flight), `failed` or `missing`.
     pub state: String,

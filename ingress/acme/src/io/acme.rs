@@ -23,7 +23,7 @@ pub enum AcmeError {
         /// The last segment of the problem type, such as `rateLimited` (RFC 8555, 6.7).
         kind: String,
         text: String,
-        /// Unix seconds.
+        /// The earliest retry time that the server requested, in Unix seconds.
         retry_at: Option<i64>,
     },
     /// The request failed without an ACME problem document.
@@ -106,6 +106,8 @@ impl Acme {
         Ok((Acme::new(server, account, http), stored))
     }
 
+    /// Opens an existing account from its stored credentials.
+    ///
     /// # Errors
     /// If the server cannot be reached, or the stored credentials are corrupt.
     pub async fn open(server: &Server, stored: &[u8], clock: Clock) -> Result<Acme, AcmeError> {
@@ -153,7 +155,8 @@ impl Acme {
             .new_order(&order)
             .await
             .map_err(self.error_mapper("order a certificate"));
-        // Not every server supports ARI, and none lets a certificate be replaced twice.
+        // If the server refuses `replaces`, retry without it. Not every server supports renewal info (ARI),
+        // and none lets a certificate be replaced twice.
         if replaces.is_some()
             && placed
                 .as_ref()

@@ -15,7 +15,8 @@ use skep_manager::Clock;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An error status without an ACME problem, from a proxy or from a server that does not speak ACME.
+/// An HTTP error status whose body is not an ACME problem document. It comes from a proxy, or from a server
+/// that does not speak ACME.
 #[derive(Debug, thiserror::Error)]
 #[error("the answer is {0}, without an explanation")]
 struct UnexpectedStatus(StatusCode);
@@ -30,7 +31,7 @@ pub struct Http {
 }
 
 impl Http {
-    /// `roots` is in PEM, and replaces the host's root certificates.
+    /// Creates the client. If `roots` (PEM) is set, it replaces the host's root certificates.
     ///
     /// # Errors
     /// There are no root certificates to verify a server with.

@@ -22,18 +22,19 @@ use timeout::AdaptiveTimeout;
 
 /// The time between two rounds of probes.
 pub const INTERVAL: Duration = Duration::from_millis(100);
-/// An acknowledgement proves liveness only if the acknowledged datagram is at most this old.
+/// The max age of a datagram whose acknowledgement still proves that the peer is alive.
 const MAX_LIVENESS_AGE: Duration = Duration::from_secs(1);
-/// A message is accepted only if it acknowledges a datagram that is at most this old. Nodes that do not probe
-/// each other send only once per second.
+/// The max age of the datagram that an incoming message acknowledges. If it is older, the message is ignored.
+/// Nodes that do not probe each other send only once per second.
 const MAX_ACK_AGE: Duration = Duration::from_secs(3);
-/// A longer gap between two calls means that this node was stopped or starved of CPU. Silence during the gap
-/// does not count against its peers.
+/// If the detector is not called for longer than this, this node was stopped or starved of CPU. Silence
+/// during such a gap does not count against its peers.
 pub const STARVED_AFTER: Duration = Duration::from_millis(250);
-/// How long a report stays valid if this node does not probe the observer that sent it. Observers repeat
-/// their reports every second.
+/// How long an observer's list of suspects stays valid, if this node does not probe that observer. Observers
+/// repeat their lists every second.
 const REPORT_TTL: Duration = Duration::from_millis(2500);
-/// The silence after which a path fault is reported. It allows for several lost datagrams.
+/// How long no packets may pass between two nodes before a path fault is reported. It allows for several lost
+/// datagrams.
 const PATH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One node's view of which peers are alive.
@@ -45,9 +46,9 @@ pub struct FailureDetector {
     /// When each of the latest datagrams was sent.
     sent: VecDeque<(u64, Duration)>,
     last_call: Duration,
-    /// The end of this node's last stall.
+    /// When this node last resumed after being stopped or starved of CPU.
     awake_since: Duration,
-    /// Whether the marks must be recomputed.
+    /// Whether the vote on which peers are dead must be run again.
     dirty: bool,
     next_verdicts: Duration,
     peers: BTreeMap<u32, PeerState>,
@@ -55,7 +56,7 @@ pub struct FailureDetector {
 
 #[derive(Debug)]
 struct PeerState {
-    /// This node and the peer probe each other: one is an observer of the other.
+    /// Whether this node and the peer probe each other. They do if either is an observer of the other.
     monitored: bool,
     observers: BTreeSet<u32>,
     /// The latest datagram from the peer. The next datagram to the peer acknowledges it.
@@ -64,8 +65,8 @@ struct PeerState {
     acknowledged: u64,
     /// When the peer was last seen, or its timer was restarted.
     last_seen: Duration,
-    /// Whether `last_seen` is a real acknowledgement, so that the next interval is a valid sample for the
-    /// timeout.
+    /// Whether `last_seen` is the time of a real acknowledgement. Only then is the time until the next one a
+    /// valid sample for the adaptive timeout.
     has_baseline: bool,
     timeout: AdaptiveTimeout,
     suspected: bool,
@@ -90,7 +91,7 @@ struct Latest {
 }
 
 impl FailureDetector {
-    /// `boot` is a random, nonzero ID for this run of the agent.
+    /// Creates the detector. `boot` is a random, nonzero ID for this run of the agent.
     pub fn new(self_index: u32, boot: u64, now: Duration) -> Self {
         assert_ne!(boot, 0, "0 means that nothing was heard");
         Self {
@@ -137,7 +138,7 @@ impl FailureDetector {
             .map(|(index, _)| *index)
     }
 
-    /// Every peer.
+    /// Returns the indexes of all peers.
     pub fn peers(&self) -> impl Iterator<Item = u32> + '_ {
         self.peers.keys().copied()
     }
@@ -270,8 +271,8 @@ impl FailureDetector {
         self.last_call = now;
     }
 
-    /// Updates the suspects and the marks. Returns whether there is a new suspect, which should be broadcast
-    /// at once.
+    /// Updates which peers are suspected and which are marked as dead. Returns whether there is a new
+    /// suspect, which should be broadcast at once.
     pub fn poll(&mut self, now: Duration) -> bool {
         self.detect_starvation(now);
         let mut changed = false;
@@ -283,8 +284,8 @@ impl FailureDetector {
                 changed = true;
             }
         }
-        // The vote visits every peer and observer, so it does not run for each datagram. It also runs
-        // periodically, because reports expire.
+        // The vote visits every peer and observer, which is too costly for each datagram. Run it after
+        // changes, and also periodically, because reports expire.
         if changed || self.dirty || now >= self.next_verdicts {
             self.dirty = false;
             self.next_verdicts = now + INTERVAL;
@@ -353,7 +354,7 @@ impl FailureDetector {
         counts.then_some(report)
     }
 
-    /// Whether a peer is suspected, marked or unknown.
+    /// Whether a peer is suspected, marked as dead, or unknown.
     pub fn is_suspected(&self, index: u32) -> bool {
         self.peers
             .get(&index)
@@ -379,8 +380,8 @@ impl FailureDetector {
         peer.map_or(Duration::MAX, |peer| now.saturating_sub(peer.last_seen))
     }
 
-    /// The direction in which packets are lost, by node index. This covers all peers, because each sends at
-    /// least once per second.
+    /// Returns the peers with a broken path, by node index, each with the direction in which packets are
+    /// lost. This checks all peers, not only the probed ones, because each sends at least once per second.
     pub fn silences(&self, now: Duration) -> BTreeMap<u32, Silence> {
         let is_long_ago = |at: Duration| now.saturating_sub(at.max(self.awake_since)) > PATH_TIMEOUT;
         let silence = |peer: &PeerState| {

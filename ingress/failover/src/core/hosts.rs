@@ -8,12 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// `CONFIRMED_TTL` applies after this many replies. If the replies are ICMP errors, Linux sends a burst of
-/// six and then one per second (`icmp_ratelimit`).
+/// The number of echo replies after which a host is trusted for `CONFIRMED_TTL` instead of `INITIAL_TTL`. If
+/// the replies are ICMP errors, Linux sends a burst of six and then one per second (`icmp_ratelimit`).
 const MIN_REPLIES: u32 = 4;
 const INITIAL_TTL: Duration = Duration::from_millis(250);
 const CONFIRMED_TTL: Duration = Duration::from_millis(1500);
-/// A longer gap between replies resets the count.
+/// The max time between two echo replies that still count as consecutive.
 const MAX_GAP: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ impl Hosts {
             .is_some_and(|replies| now < replies.up_until)
     }
 
-    /// Records that a peer was marked. Returns whether its host is up.
+    /// Records that a peer was marked as dead. Returns whether its host is up.
     pub fn mark(&mut self, peer: u32, now: Duration) -> bool {
         let up = self.is_up(peer, now);
         if up {
@@ -69,12 +69,13 @@ impl Hosts {
         up
     }
 
-    /// The marked peers whose host is up.
+    /// The peers that are marked as dead, but whose host is up.
     pub fn up(&self) -> &BTreeSet<u32> {
         &self.reported_up
     }
 
-    /// Returns the marked peers whose host state has changed, each with whether the host is up.
+    /// Returns the peers that are marked as dead and whose host has come up or gone down, each with whether
+    /// it is up now.
     pub fn changes(&mut self, alive: &BTreeMap<u32, bool>, now: Duration) -> Vec<(u32, bool)> {
         self.replies.retain(|peer, _| alive.contains_key(peer));
         self.reported_up.retain(|peer| alive.get(peer) == Some(&false));

@@ -5,7 +5,7 @@ use std::fmt::{self, Debug, Formatter};
 
 use ring::hmac;
 
-/// The first key signs packets. Signatures of all keys are accepted.
+/// The keys for probe packets. The first key signs, and signatures from any of the keys are accepted.
 #[derive(Clone, Default)]
 pub struct Keys {
     bytes: Vec<[u8; 32]>,

@@ -20,9 +20,9 @@
 //! address alone, if it can confirm that it is still connected ([`Environment::may_hold`]). If both nodes
 //! hold the address, the lower-ranked node gives up as soon as they reach each other.
 //!
-//! Changing the observers is safe if the majorities of the old and the new set share an observer. It is also
-//! safe if the old holder and the new claimant can both reach the same node, because every node adopts the
-//! newest configuration (epoch) that it receives.
+//! Changing the observers is safe if any majority of the old set shares an observer with any majority of the
+//! new set. It is also safe if the old holder and the new claimant can both reach the same node, because
+//! every node adopts the newest configuration (epoch) that it receives.
 //!
 //! - [`observer`] records which node an observer has granted an address to.
 //! - [`owner`] claims an address and hands it over, on a node that may hold it.
@@ -65,7 +65,8 @@ impl Leases {
         }
     }
 
-    /// Applies the managers' configuration. Newer epochs from other nodes are kept.
+    /// Applies the managers' configuration, unless this node has already received a newer epoch from another
+    /// node.
     pub fn set(&mut self, leases: &[Lease], now: Duration) {
         let listed = |index: &u32| leases.iter().any(|lease| lease.index == *index);
         self.addresses.retain(|index, _| listed(index));
@@ -124,7 +125,8 @@ impl Leases {
             .collect()
     }
 
-    /// Takes the changed addresses, each with its holder and the end of this node's lease.
+    /// Returns the addresses that have changed since the last call. Each comes with its holder, and with the
+    /// end of this node's lease if it has one.
     pub fn take_changed(&mut self) -> Vec<(u32, LeaseStatus, Option<Duration>)> {
         let changed = |(index, address): (&u32, &mut Address)| {
             let status = address.take_changed()?;

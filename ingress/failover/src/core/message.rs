@@ -33,11 +33,11 @@ pub struct Envelope {
     pub receiver: u32,
     /// A random, nonzero ID for this run of the sender's agent.
     pub boot: u64,
-    /// Rises with each of the sender's datagrams.
+    /// The sequence number, which rises with each of the sender's datagrams.
     pub sequence: u64,
-    /// The boot ID in the receiver's latest datagram; 0 if none has arrived.
+    /// The receiver's boot ID, from the latest datagram that the sender got from it. 0 if none has arrived.
     pub ack_boot: u64,
-    /// Sequence of the receiver's latest datagram.
+    /// The sequence number of the latest datagram that the sender got from the receiver.
     pub ack_sequence: u64,
     /// The delay between the arrival of the acknowledged datagram and the sending of this one, in
     /// microseconds.

@@ -18,7 +18,7 @@ use super::withdrawn::Withdrawn;
 
 /// How often the full state is sent to all peers, even without changes.
 const BROADCAST_INTERVAL: Duration = Duration::from_secs(1);
-/// A change is sent at once, and repeated in this many rounds.
+/// The number of probe rounds in which a change is repeated after it was first sent.
 const REPEATS: u8 = 3;
 
 /// A change that the caller must handle at once.
@@ -28,7 +28,8 @@ pub enum Event {
         node: u32,
         alive: bool,
     },
-    /// `own_until` is the end of this node's lease, if it is the holder.
+    /// The status of a floating IP's lease has changed. If this node is the holder, `own_until` is the end of
+    /// its lease.
     Lease {
         index: u32,
         status: LeaseStatus,
@@ -54,7 +55,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// `boot` is a random, nonzero ID for this run of the agent.
+    /// Creates a node's state. `boot` is a random, nonzero ID for this run of the agent.
     pub fn new(index: u32, boot: u64, now: Duration) -> Self {
         Self {
             detector: FailureDetector::new(index, boot, now),
@@ -265,7 +266,8 @@ impl Node {
             .collect()
     }
 
-    /// The direction in which packets are lost, by node index.
+    /// Returns the peers with a broken path, by node index, each with the direction in which packets are
+    /// lost.
     pub fn silences(&self, now: Duration) -> BTreeMap<u32, Silence> {
         self.detector.silences(now)
     }

@@ -24,7 +24,7 @@ pub struct PathFault {
     pub silence: Option<Silence>,
     /// The source address of the peer's packets, if it differs from the advertised address.
     pub source: Option<IpAddr>,
-    /// Packets also come from the advertised address, so two hosts have the same node identity.
+    /// Whether packets also come from the advertised address. If so, two hosts have the same node identity.
     pub is_duplicate: bool,
 }
 

@@ -18,7 +18,7 @@ pub struct Peer {
 pub struct Lease {
     /// Identifies the address in messages. Indexes are never reused.
     pub index: u32,
-    /// Rises with every change of owners or observers.
+    /// The version of this configuration. It rises with every change of owners or observers.
     pub epoch: u64,
     /// The nodes that may hold the address, highest rank first.
     pub owners: Vec<u32>,

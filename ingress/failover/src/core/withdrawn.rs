@@ -45,7 +45,7 @@ impl Withdrawn {
         if lists.is_empty() {
             lists.push(&[]);
         }
-        // Other nodes learn of any further tasks from the managers.
+        // Truncate a list that is too long. Other nodes learn of the remaining tasks from the managers.
         let chunks = u16::try_from(lists.len()).unwrap_or(u16::MAX).min(MAX_CHUNKS);
         let chunk = |(hashes, chunk): (&&[u64], u16)| Part::Withdrawn {
             generation: self.generation,

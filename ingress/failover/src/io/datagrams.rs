@@ -15,7 +15,7 @@ pub struct Datagrams {
 }
 
 impl Datagrams {
-    /// The socket must not block.
+    /// Wraps the socket, which must be in non-blocking mode.
     pub fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
         Ok(Self {
             kernel: socket.try_clone()?,

@@ -17,7 +17,7 @@ use tracing::debug;
 
 use crate::io::send_buffer;
 
-/// The max number of replies of each kind that one call reads.
+/// The max number of echo replies that one call reads. The same limit applies separately to ICMP errors.
 const BATCH: usize = 256;
 
 pub struct EchoSocket {

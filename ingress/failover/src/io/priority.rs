@@ -12,7 +12,8 @@ const MIN_NICE: libc::c_int = -20;
 pub enum Class {
     RealTime,
     Nice,
-    /// Neither priority was permitted. The error is that of `setpriority`.
+    /// The thread keeps its normal priority, because neither real-time priority nor a lower nice value was
+    /// permitted. Holds the error from `setpriority`.
     Ordinary(io::Error),
 }
 

@@ -14,7 +14,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 /// used only while datagrams are queued.
 const SIZE: usize = 8 << 20;
 
-/// A process without `CAP_NET_ADMIN` gets at most `net.core.wmem_max`.
+/// Enlarges the socket's send buffer. Without `CAP_NET_ADMIN`, the size is capped at `net.core.wmem_max`.
 pub fn enlarge(socket: &impl AsFd) -> io::Result<()> {
     match setsockopt(socket, sockopt::SndBufForce, &SIZE) {
         Err(Errno::EPERM) => Ok(setsockopt(socket, sockopt::SndBuf, &SIZE)?),

@@ -8,7 +8,7 @@ pub trait Sink: Send + 'static {
     /// A peer was marked as dead, or is alive again.
     fn mark(&mut self, node: u32, alive: bool);
 
-    /// A marked peer's agent is down, but its kernel still forwards.
+    /// A peer is marked as dead, but only its agent is down. Its kernel still forwards packets.
     fn silent(&mut self, node: u32);
 
     /// Reports an address's holder, on every change and renewal. `own_until_ns` is the end of this node's

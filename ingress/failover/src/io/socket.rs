@@ -23,7 +23,8 @@ use crate::io::{clock, send_buffer};
 
 /// The default UDP port. It is Swarm's gossip port, which firewalls already allow.
 pub const DEFAULT_PORT: u16 = 7946;
-/// Holds the datagrams that arrive while the thread waits for a CPU.
+/// The size of the socket's receive buffer, in bytes. It holds the datagrams that arrive while the thread
+/// waits for a CPU.
 const RECEIVE_BUFFER: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +47,7 @@ pub struct ProbeConfig {
 /// A handle to the running probes. Dropping it stops them without notifying the peers.
 #[derive(Debug)]
 pub struct Probe {
-    /// Whether each peer is alive, by node index. A marked peer has `false`.
+    /// Whether each peer is alive, by node index. The value is `false` for a peer that is marked as dead.
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     /// The peers that are marked as dead but whose kernel still responds. Only their agent is down.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,

@@ -157,7 +157,8 @@ impl Prober {
         }
     }
 
-    /// Updates `now`. If the clock cannot be read, time stops here, and the leases expire in the kernel.
+    /// Updates `now`. If the clock cannot be read, `now` keeps its value. This node's leases still expire in
+    /// the eBPF programs.
     fn tick(&mut self) {
         match clock::monotonic() {
             Ok(now) => {
@@ -286,7 +287,7 @@ impl Prober {
         }
     }
 
-    /// A failed send is treated as packet loss.
+    /// Sends the queued messages. A failed send is treated as packet loss.
     fn send(&mut self, socket: &Datagrams) {
         let messages = self.node.take_outbox(self.now);
         let Some(key) = self.keys.signing_key() else {
@@ -307,7 +308,8 @@ impl Prober {
         if !std::mem::take(&mut self.has_changes) {
             return;
         }
-        // Publish the silent peers first, so that no reader mistakes a silent peer for a dead one.
+        // Publish `silent` (only the agent is down) before `alive`, so that no reader mistakes such a peer
+        // for a dead host.
         replace(&self.outputs.silent, self.hosts.up());
         replace(&self.outputs.alive, self.node.alive());
         replace(&self.outputs.withdrawn, &self.node.withdrawn());

@@ -105,8 +105,8 @@ fn recover(sim: &mut Sim) {
         sim.seed,
         sim.log.join("\n")
     );
-    // An owner that refused a transfer gets another offer after five seconds. The failback delay has passed
-    // by then.
+    // Wait long enough for the highest-ranked owner to get the address back. If it refused a transfer, it
+    // gets another offer after five seconds. The failback delay has passed by then.
     let first: Vec<u32> = sim.lease.owners.iter().copied().take(1).collect();
     sim.until_held_by(&first, ms(12_000));
     sim.run(ms(1500));

@@ -12,10 +12,11 @@ use crate::core::lease::LEASE;
 const OLD: [u8; 32] = [0; 32];
 const NEW: [u8; 32] = [1; 32];
 
-/// The key lists that the nodes receive, in order. The first key of each list signs.
+/// The steps of a key rotation, each as the list of keys that the nodes receive. Nodes sign with the first
+/// key of a list.
 const STEPS: [&[[u8; 32]]; 3] = [&[OLD, NEW], &[NEW, OLD], &[NEW]];
 
-/// Five nodes, of which the first holds the address.
+/// Creates a simulation of five nodes, in which the first node holds the address.
 fn settled(seed: u64) -> Sim {
     let mut sim = Sim::new(seed, 5, &[1, 2, 3], &[1, 2, 3]);
     sim.until_held_by(&[1], ms(1500));

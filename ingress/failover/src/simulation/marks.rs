@@ -149,7 +149,7 @@ proptest! {
     #[test]
     fn nobody_is_marked_while_all_are_well(count in 2u32..7, delay in 0u64..100, late in 0u64..80) {
         let mut sim = healthy_swarm(count, delay, 0);
-        // Occasional scheduling delays must not get a node marked.
+        // Occasional scheduling delays must not cause a node to be marked as dead.
         sim.late = (0, late * 1000);
         for _ in 0..20 {
             sim.run(ms(200));

@@ -18,7 +18,7 @@ pub fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-/// SplitMix64.
+/// A pseudo-random number generator (SplitMix64).
 pub struct Rng(pub u64);
 
 impl Rng {
@@ -59,7 +59,7 @@ pub enum State {
     Up,
     /// The agent is paused. It keeps its memory and its incoming datagrams, and the kernel keeps running.
     Stopped,
-    /// The agent is gone. The kernel responds until the lease ends.
+    /// The agent's process is gone. The kernel keeps answering for the floating IP until the lease ends.
     Killed,
     /// The host is down.
     Dead,
@@ -125,9 +125,9 @@ pub struct Sim {
     pub cut: BTreeSet<(u32, u32)>,
     pub loss_percent: u64,
     pub duplicate_percent: u64,
-    /// In microseconds.
+    /// The range of a datagram's network delay, in microseconds.
     pub delay: (u64, u64),
-    /// How late a machine wakes up, in microseconds.
+    /// The range of a machine's scheduling delay: how late it wakes up, in microseconds.
     pub late: (u64, u64),
     pub lease: Lease,
     /// Whether two holders are allowed, as in a partition with only two observers.
@@ -140,7 +140,8 @@ pub struct Sim {
 }
 
 impl Sim {
-    /// Nodes 1 to `count` that know each other and the lease.
+    /// Creates a simulation with the nodes 1 to `count`. Each knows all other nodes and the lease's
+    /// configuration.
     pub fn new(seed: u64, count: u32, owners: &[u32], observers: &[u32]) -> Self {
         let mut sim = Self {
             seed,
@@ -261,7 +262,7 @@ impl Sim {
         machine.wake = now;
     }
 
-    /// Commits a new epoch. Nodes receive it only through `inform`.
+    /// Commits a new lease configuration, with the next epoch. Nodes receive it only through `inform`.
     pub fn commit(&mut self, owners: &[u32], observers: &[u32]) {
         self.lease.epoch += 1;
         self.lease.owners = owners.to_vec();

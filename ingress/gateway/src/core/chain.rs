@@ -17,8 +17,9 @@ pub struct Chain {
     trusted: TrustedProxies,
 }
 
-/// The state of one request in the chain. Keep this value until the client has the complete response, because
-/// `inflightreq` counts the request until it is dropped.
+/// The state of one request as it passes through the middlewares. Keep this value until the client has the
+/// complete response, because the `inflightreq` middleware counts the request as open until this value is
+/// dropped.
 #[derive(Debug, Default)]
 pub struct ChainRun {
     chain: Chain,
@@ -78,7 +79,8 @@ impl Chain {
     }
 }
 
-/// The only middleware of a router that must not serve. See [`super::table::Router::closed`].
+/// A middleware that responds to every request with 503. It replaces all middlewares of a router that must
+/// not serve. See [`super::table::Router::closed`].
 #[derive(Debug)]
 struct Closed;
 

@@ -11,7 +11,7 @@ use super::request::HeaderEdit;
 /// The smallest response that is compressed, in bytes, as in Traefik. Shorter responses fit into one packet
 /// anyway.
 const MIN_COMPRESS_SIZE: u64 = 1024;
-/// Suffixes of the content types outside `text/` that are not already compressed.
+/// The suffixes of the content types that are worth compressing, in addition to `text/*`.
 const COMPRESSIBLE_SUFFIXES: [&str; 11] = [
     "json",
     "xml",

@@ -17,9 +17,9 @@ pub struct Consumer {
 
 /// Returns the positions of the entries to evict, so that the others use at most `limit` bytes.
 ///
-/// A client's share is half of `limit` divided by the number of clients. The halving protects ordinary
-/// clients. Without it, if a thousand addresses each held one idle connection, only a browser that loads a
-/// page would exceed its share.
+/// A client's share is half of `limit`, divided by the number of clients. Using only half protects ordinary
+/// clients. Suppose that a thousand addresses each hold one idle connection. With full shares, they would all
+/// be within their share, and a browser that loads a page would be evicted instead.
 pub fn evict(consumers: &[Consumer], limit: u64) -> Vec<usize> {
     let mut used = HashMap::<Source, u64>::new();
     for consumer in consumers {

@@ -10,8 +10,8 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Version};
 use pingora_http::{RequestHeader, ResponseHeader};
 
-/// The headers that claim a request's origin: those of Traefik's
-/// `pkg/middlewares/forwardedheaders/forwarded_header.go`, and `forwarded` (RFC 7239).
+/// The headers that say where a request came from. These are the headers in Traefik's
+/// `pkg/middlewares/forwardedheaders/forwarded_header.go`, plus `forwarded` (RFC 7239).
 const FORWARDING_HEADERS: [&str; 14] = [
     "x-forwarded-for",
     "x-forwarded-host",
@@ -47,7 +47,8 @@ pub struct Origin<'a> {
     pub server: &'a HeaderValue,
 }
 
-/// Edits the headers of a request. The request's target must already be a path.
+/// Calls `change` on the headers of a request. The request target must already be a path, not an absolute
+/// URL.
 ///
 /// pingora's own methods parse each name again, and keep a second list of names as the client spelled them.
 /// This function drops that list, so tasks always get names in lower case, as in HTTP/2.
@@ -165,8 +166,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     };
 }
 
-/// Browsers send each cookie in a header of its own over HTTP/2. Applications expect one header (RFC 9113,
-/// 8.2.3).
+/// Joins all `Cookie` headers into one. Over HTTP/2, browsers send each cookie in a header of its own, but
+/// applications expect a single header (RFC 9113, 8.2.3).
 pub fn join_cookies(headers: &mut HeaderMap) {
     let lines = headers.get_all(COOKIE);
     if lines.iter().nth(1).is_none() {

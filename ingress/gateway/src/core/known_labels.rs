@@ -17,7 +17,7 @@ pub struct LabelMatch<'a> {
     pub section: Section,
     /// The name that the user gave to a router, service or middleware; otherwise empty.
     pub name: &'a str,
-    /// The part of the key after the name, or the whole key if there is no name.
+    /// The part of the key after `name`, or the whole key if there is no name.
     pub field: &'a str,
 }
 
@@ -61,6 +61,8 @@ pub fn find(key: &str) -> Option<LabelMatch<'_>> {
     })
 }
 
+/// Checks that a `skep.http.*` label is known. Other labels always pass.
+///
 /// # Errors
 /// Fails if the key begins with `skep.http.` and is unknown.
 pub fn check_skep_label(key: &str) -> Result<(), String> {
@@ -159,7 +161,7 @@ fn split(body: &str) -> (Section, &str, &str) {
     (section, name, parts.next().unwrap_or_default())
 }
 
-/// Returns `body` with `*` in place of names and indexes.
+/// Converts a label key without its prefix (`body`) to a pattern, with `*` in place of names and indexes.
 fn pattern(body: &str) -> String {
     let parts: Vec<&str> = body.splitn(4, '.').collect();
     let ["http", section, _, field] = parts[..] else {
@@ -172,7 +174,8 @@ fn pattern(body: &str) -> String {
     format!("http.{section}.*.{field}")
 }
 
-/// Finds a v1 segment label. In v1, one service can have several named routes: `traefik.NAME.frontend.rule`.
+/// Finds a Traefik v1 label that belongs to a *segment*, one of several named routes of a service:
+/// `traefik.NAME.frontend.rule`.
 fn find_v1_segment(body: &str) -> Option<&'static &'static Label> {
     let (segment, rest) = body.split_once('.')?;
     let is_v1 = !matches!(

@@ -26,7 +26,8 @@ pub use targets::{Scheme, Sticky, TargetSpec};
 #[derive(Debug)]
 pub struct ParsedLabels {
     pub exposure: Exposure,
-    /// The service has a label `traefik.enable` that is not true, or a misspelt one.
+    /// Whether the service has a `traefik.enable` label that is not true, or a misspelt variant of that
+    /// label.
     pub is_disabled: bool,
     /// The value of `traefik.constraint-label`.
     pub constraint: Option<String>,
@@ -43,8 +44,8 @@ pub enum Exposure {
     Yes,
     /// The service has `traefik.enable=false`, or no label that asks for a route.
     No,
-    /// The service's labels name a router, but `traefik.enable` is absent. The service is served unless the
-    /// gateway is strict.
+    /// The service's labels name a router, but `traefik.enable` is absent. The service is served only if the
+    /// gateway is not in strict mode, which requires that label.
     Implied,
     /// The service's labels seem to ask for a route, but `traefik.enable` is invalid, or the labels are for
     /// Traefik v1.

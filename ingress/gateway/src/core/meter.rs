@@ -20,8 +20,8 @@ pub struct Meter {
     sent: AtomicU64,
 }
 
-/// One [`Meter`] for each router that exists or still has a request. Names come only from labels, so their
-/// number is limited.
+/// The counters of all routers. A removed router keeps its [`Meter`] until its last request ends. Router
+/// names come only from labels, so clients cannot make this grow.
 #[derive(Debug, Default)]
 pub struct Meters {
     routers: Mutex<HashMap<Name, Arc<Meter>>>,

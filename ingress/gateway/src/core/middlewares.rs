@@ -64,7 +64,7 @@ pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>
     let prefix = format!("{kind}.");
     let options = Options::new(fields, &prefix);
     let middleware = build(&options, settings)?;
-    // An unread option is an error, because the user may rely on it for access control.
+    // Reject options that the middleware did not read, because the user may rely on them for access control.
     let is_needed = |key: &&str| {
         let found =
             known_labels::find(&format!("traefik.http.middlewares.x.{key}")).map(|found| found.label.support);

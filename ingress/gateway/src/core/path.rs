@@ -24,7 +24,7 @@ pub struct RequestPath<'a> {
 }
 
 impl<'a> RequestPath<'a> {
-    /// Returns `None` for a path that [`clean`] refuses.
+    /// Normalizes a request's path. Returns `None` for a path that [`clean`] refuses.
     pub fn new(path: &'a str) -> Option<RequestPath<'a>> {
         let exact = match clean(path)? {
             Cow::Borrowed(path) => decode(path, is_reserved),

@@ -10,6 +10,8 @@ use translate::translate;
 /// `(a{1000}){1000}`.
 const SIZE_LIMIT: usize = 1 << 20;
 
+/// Compiles a regular expression in Go's syntax.
+///
 /// # Errors
 /// Returns a message for users if the pattern is invalid or too large.
 pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, String> {
@@ -20,8 +22,8 @@ pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, String> {
     built.map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => format!("the regular expression `{pattern}` is too large"),
         error => {
-            // The crate's message spans several lines to mark the position. The last line describes the
-            // error.
+            // The `regex` crate's message spans several lines to mark the position. Only its last line
+            // describes the error.
             let text = error.to_string();
             let last = text
                 .lines()

@@ -34,6 +34,8 @@ pub enum Error {
     V2(#[from] v2::ParseError),
 }
 
+/// Parses the first bytes of a connection.
+///
 /// # Errors
 /// Fails if the bytes begin like a header, but are not a valid one.
 pub fn parse(bytes: &[u8]) -> Result<Preamble, Error> {

@@ -19,7 +19,7 @@ pub struct Report {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouterRow {
     pub name: String,
-    /// The name of the swarm's service.
+    /// The name of the swarm service that defines the router.
     pub service: String,
     pub rule: String,
     /// The entry points in the router's label. If empty, the defaults apply.
@@ -28,8 +28,8 @@ pub struct RouterRow {
     pub tls: bool,
     /// The ports that the router listens on: `http`, `https`, both or none.
     pub ports: Vec<String>,
-    /// Whether the router's service lacks the label `traefik.enable`. A strict gateway does not serve such a
-    /// router.
+    /// Whether the router's service lacks the label `traefik.enable`. In strict mode, the gateway does not
+    /// serve such a router.
     pub implied: bool,
     pub middlewares: Vec<String>,
     /// One of `serves`, `closed: REASON` (the router responds with 503) and `not served: REASON` (the router
@@ -37,8 +37,8 @@ pub struct RouterRow {
     pub state: String,
 }
 
-/// The host names of a router on HTTPS, which need certificates. Any resolver in its labels means the
-/// gateway's ACME account.
+/// The host names of an HTTPS router, which need certificates. Whichever certificate resolver the labels
+/// name, the gateway's own ACME account is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsHosts {
     pub router: String,
@@ -100,7 +100,8 @@ impl Table {
         Report { routers, problems }
     }
 
-    /// The errors for `skep status`, by service. A service that the gateway's settings exclude has no errors.
+    /// Returns the errors for `skep status`, by service. Services that the gateway's settings exclude are
+    /// left out.
     pub fn errors(&self) -> BTreeMap<String, Vec<String>> {
         let mut errors: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut served = BTreeSet::new();
@@ -126,8 +127,9 @@ impl Table {
         errors
     }
 
-    /// Returns the host names of each HTTPS router that serves, is closed, or only conflicts with another
-    /// service's router. Several routers can have the same host name.
+    /// Returns the host names of each HTTPS router. This includes routers that respond with 503, and routers
+    /// whose only problem is a conflict with another service's router. Several routers can have the same host
+    /// name.
     pub fn hosts_with_tls(&self) -> Vec<TlsHosts> {
         let is_served = |state: &State| !matches!(state, State::NotServed(_));
         let routers = self

@@ -17,7 +17,7 @@ pub struct Request<'a> {
     pub method: &'a Method,
     /// The host name in lower case, without port.
     pub host: &'a str,
-    /// The target as the client wrote it. If a task gets another target, that is in
+    /// The path and query as the client sent them. If they are rewritten for the task, the new value is in
     /// [`RequestChanges::path_and_query`].
     pub path_and_query: &'a PathAndQuery,
     /// The client's headers, before the gateway adds its own. Forwarding headers count only if `client` is a
@@ -68,14 +68,15 @@ pub struct RequestChanges {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResponseChanges {
     pub headers: Vec<HeaderEdit>,
-    /// If set, the client gets the body of this page, with the task's status (the `errors` middleware).
+    /// The error page to send instead of the task's body, if any (the `errors` middleware). The task's status
+    /// is kept.
     pub page: Option<ErrorPage>,
 }
 
 /// An error page that another service serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorPage {
-    /// The service's key for [`super::table::Table::target`].
+    /// The service that has the page, as a key for [`super::table::Table::target`].
     pub service: String,
     /// The page's path and query.
     pub path: String,
@@ -108,7 +109,8 @@ impl Request<'_> {
             .get(HOST)
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
-        // A host in the request line takes precedence, and the header may differ from it (RFC 9112, 3.2.2).
+        // Take only the port from the `Host` header. A host in the request line takes precedence, and the
+        // header may differ from it (RFC 9112, 3.2.2).
         let port = written
             .get(self.host.len()..)
             .filter(|port| port.is_empty() || port.starts_with(':'));
@@ -146,7 +148,7 @@ impl Reply {
 }
 
 impl HeaderEdit {
-    /// An empty value removes the header.
+    /// Returns an edit that sets the header, or removes it if `value` is empty.
     pub fn set_or_remove(name: HeaderName, value: HeaderValue) -> HeaderEdit {
         if value.is_empty() {
             HeaderEdit::Remove(name)

@@ -35,10 +35,11 @@ enum Node {
 /// How a rule treats a path that some servers interpret as a different path. See [`super::path`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MatchMode {
-    /// Matches like Traefik, except that a negated matcher such as `!PathPrefix` also excludes other
-    /// spellings of its path.
+    /// For a router without access control. Matches like Traefik, except that a negated matcher such as
+    /// `!PathPrefix` also excludes other spellings of its path.
     Open,
-    /// For a router with access control. Matches every path that a server might interpret as a matching one.
+    /// For a router with access control. Also matches any path that some server might interpret as a matching
+    /// path.
     Guarded,
 }
 
@@ -61,8 +62,8 @@ impl Rule {
         Ok((rule, (modern != parsed).then(|| modern.to_string())))
     }
 
-    /// Builds a rule that matches every request that an invalid rule may have meant. Each invalid part counts
-    /// as true.
+    /// Builds a fallback for an invalid rule. It matches every request that the rule may have been meant to
+    /// match, because each invalid part counts as true.
     pub fn approximate(text: &str, syntax: Syntax) -> Rule {
         let parse = |text: &str| {
             Some(widen(
@@ -71,7 +72,8 @@ impl Rule {
             ))
         };
         let tree = parse(text).unwrap_or_else(|| {
-            // A part can only narrow the rule if no alternative or negation surrounds it.
+            // The rule does not parse, so keep those of its `&&` terms that do. That is safe only if the rule
+            // has no `||` or `!`.
             let parts = (!text.contains(['|', '!'])).then(|| text.split("&&").filter_map(parse).collect());
             Node::All(parts.unwrap_or_default())
         });

@@ -13,14 +13,14 @@ use crate::feed::Labels;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The port of each entry point, by name in lower case. Routers on an entry point with `None` are not
-    /// served.
+    /// Maps each entry point's lower-case name to its port. If the port is `None`, routers on that entry
+    /// point are not served.
     entry_points: BTreeMap<String, Option<Port>>,
     /// If set, only services with this `traefik.constraint-label` are served.
     pub constraint: Option<String>,
     /// Whether only services with `traefik.enable=true` or `skep.http.*` are served. The default is true.
     pub is_strict: bool,
-    /// Whether an HTTP request is redirected to HTTPS if only a router with TLS matches it.
+    /// Whether to redirect an HTTP request to HTTPS when the only matching router requires TLS.
     pub redirects: bool,
     pub https_port: u16,
     pub trusted: TrustedProxies,

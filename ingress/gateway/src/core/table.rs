@@ -119,8 +119,9 @@ impl Table {
         }
     }
 
-    /// Finds the matching router with the highest priority, as in Traefik. Unlike in Traefik, neither another
-    /// spelling of the path (see [`super::path`]) nor plain HTTP bypasses a router with access control.
+    /// Finds the matching router with the highest priority, as in Traefik. Unlike in Traefik, a client cannot
+    /// bypass a router with access control by using plain HTTP or another spelling of the path (see
+    /// [`super::path`]).
     pub fn find(&self, request: &Request<'_>) -> RouteDecision<'_> {
         let Some(subject) = MatchInput::new(request) else {
             return RouteDecision::NotFound;
@@ -137,8 +138,8 @@ impl Table {
             Some(route) => {
                 let is_stricter =
                     |other: &Route| other.is_guarded && !other.on_http && other.order < route.order;
-                // Only tables with an HTTPS-only router with access control need the second look-up, and
-                // those are rare.
+                // The second look-up, for HTTPS, is needed only if some router has access control and accepts
+                // only HTTPS. That is rare.
                 if redirects && self.index.has_https_only_guard && https().is_some_and(is_stricter) {
                     return self.to_https(request);
                 }
@@ -152,8 +153,8 @@ impl Table {
         self.targets.get(key)
     }
 
-    /// Returns this table's version of the target of a router from an earlier table. `None` if the router is
-    /// gone or now has another target.
+    /// Takes a router from an earlier table, and returns its target as it is in this table. Returns `None` if
+    /// the router is gone or now has another target.
     pub fn current_target(&self, router: &Router) -> Option<&Arc<Target>> {
         let same_name = self.routers.get(&router.name)?;
         let mut targets = same_name.iter().map(|other| &other.target);

@@ -42,14 +42,15 @@ pub struct Server {
     proxy: Arc<HttpProxy<Proxy>>,
     http2: Arc<Http2Proxy>,
     tls: TlsAcceptor,
-    /// Once this is true, each connection closes after its current request.
+    /// The shutdown signal. Once it is true, each connection closes after its current request.
     closing: ShutdownWatch,
-    /// Becomes true when another worker accepts the new connections.
+    /// Becomes true when another worker process has taken over accepting new connections.
     replaced: watch::Receiver<bool>,
 }
 
 impl Server {
-    /// `ca_file` is the path of a PEM file with at least one CA certificate; see [`super::worker`].
+    /// Creates the server for one thread. `ca_file` is the path of a PEM file with at least one CA
+    /// certificate, which pingora requires; see [`super::worker`].
     pub fn new(
         gateway: Arc<Gateway>,
         tls: TlsAcceptor,
@@ -193,8 +194,8 @@ impl Server {
         }
     }
 
-    /// Waits for the next request. During shutdown the wait is shorter, and a request that still arrives is
-    /// the connection's last.
+    /// Waits for the next request. During shutdown, the timeout is shorter, and the connection closes after
+    /// one more request.
     async fn wait_for_next_request(&self, connection: &mut Connection) -> bool {
         let mut closing = self.closing.clone();
         tokio::select! {

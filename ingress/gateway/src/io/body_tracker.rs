@@ -18,9 +18,10 @@ use futures_util::task::AtomicWaker;
 use super::memory_budget::{MemoryAccount, Reservation};
 
 /// The maximum memory that a stuck body uses, in bytes. It covers nine 64 KiB chunks in pingora's queues,
-/// copies of four of them, and the receive buffer of the source socket.
+/// copies of four of these chunks, and the receive buffer of the socket that the body comes from.
 const MAX_BACKLOG: u64 = 1280 * 1024;
-/// A chunk of at least this size is probably followed by more, so memory is reserved immediately.
+/// The size from which a chunk counts as bulk data. More data probably follows such a chunk, so memory is
+/// reserved immediately.
 const BULK_CHUNK_SIZE: usize = 16 * 1024;
 
 /// Tracks the body chunks of one connection or HTTP/2 request.
@@ -61,7 +62,8 @@ impl BodyTracker {
         self.expect_body(size);
     }
 
-    /// Announces a further body, such as the response. `size` is its size, if known.
+    /// Prepares to track another body of the same request, such as the response body. `size` is its size, if
+    /// known.
     pub fn expect_body(&self, size: Option<u64>) {
         self.account.touch();
         let backlog = size.map_or(MAX_BACKLOG, |size| size.saturating_mul(2).min(MAX_BACKLOG));
@@ -100,7 +102,7 @@ impl BodyTracker {
     }
 
     /// Runs the future that proxies the bodies, and reserves memory while a body is stuck. Returns when the
-    /// future ends or the account is evicted.
+    /// future ends, or when the connection or request is evicted to free memory.
     pub async fn run(&self, mut work: Pin<&mut impl Future>) {
         let mut has_yielded = false;
         let mut backlog = None::<Reservation>;

@@ -36,13 +36,13 @@ mod shared;
 mod socket;
 mod write;
 
-/// The bytes to reserve for an HTTP/2 connection whose client stops reading. Bodies are charged to their
-/// requests instead.
+/// The bytes to reserve in the memory budget for the unsent frames of an HTTP/2 connection whose client stops
+/// reading. Memory for response bodies is reserved separately, by each request.
 const STALLED_FRAME_BYTES: u64 = 128 * 1024;
 
 #[derive(Debug)]
 pub struct Connection {
-    /// The socket is `None` only while the connection is being dropped.
+    /// The client's socket. It is `None` only while the connection is being dropped.
     socket: Option<Socket>,
     is_http2: bool,
     /// The frame rewriter, which is set once the connection is served as HTTP/2.
@@ -51,7 +51,8 @@ pub struct Connection {
     /// How far the first line of the current HTTP/1 request has been read.
     line: RequestLine,
     state: Arc<ConnectionState>,
-    /// Gives each request access to the connection's [`ConnectionState`].
+    /// The metadata (*digest*) that pingora passes to each request. It carries the connection's
+    /// [`ConnectionState`].
     digest: Arc<ProxyDigest>,
     tls: Option<Arc<SslDigest>>,
     /// Bytes from the client that pingora has not read yet.
@@ -165,8 +166,9 @@ impl Connection {
         self.deadline = self.deadline.min(Instant::now() + idle_timeout);
     }
 
-    /// Waits until `at`. The timer is reset at once only for an earlier deadline. For a later one, it is
-    /// reset when it fires. This avoids a reset for every request.
+    /// Waits until the deadline `at`. To avoid resetting the timer for every request, it is reset at once
+    /// only if the deadline has moved earlier. If the deadline has moved later, the timer is reset when it
+    /// fires.
     fn poll_timer(&mut self, context: &mut Context<'_>, at: Instant) -> Poll<()> {
         let timer = self
             .timer
@@ -189,8 +191,8 @@ impl Drop for Connection {
             return;
         };
         if self.blocked.is_some() || self.account().is_evicted() {
-            // A reset frees the kernel's buffers at once. If this call fails, the kernel frees them after its
-            // own time limit.
+            // Close with a TCP reset, which frees the kernel's buffers at once. If this call fails, the
+            // kernel frees them after its own time limit.
             SockRef::from(socket.tcp()).set_linger(Some(Duration::ZERO)).ok();
         } else if !self.read_ahead.is_empty()
             || self.head_len > 0 && matches!(self.state.phase(), Phase::Head | Phase::Body)
@@ -230,8 +232,8 @@ impl GetProxyDigest for Connection {
     }
 }
 
-/// Returns no digest, because pingora would query the socket for addresses that [`ConnectionState`] already
-/// has.
+/// Gives pingora no socket metadata (digest). Otherwise it would query the socket for addresses that
+/// [`ConnectionState`] already has.
 impl GetSocketDigest for Connection {
     fn get_socket_digest(&self) -> Option<Arc<SocketDigest>> {
         None

@@ -27,15 +27,15 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The kernel's `TCP_ESTABLISHED` state: neither side has closed the connection.
 const ESTABLISHED: u8 = 1;
 
-/// Opens connections whose TCP counters [`SentRequest`] can read.
+/// Opens connections to tasks, and lets [`SentRequest`] read their TCP counters.
 #[derive(Debug)]
 pub struct Dialer {
     /// A fixed size for the socket buffers, in bytes. If `None`, the kernel autotunes them.
     pub buffer_size: Option<usize>,
 }
 
-/// A duplicate of the socket's file descriptor. It is needed because pingora closes its own before it reports
-/// an error.
+/// A duplicate of the socket's file descriptor. It is needed because pingora closes the original before it
+/// reports an error.
 #[derive(Debug)]
 struct Handle(OwnedFd);
 
@@ -86,8 +86,8 @@ impl Connect for Dialer {
         let handle = socket.as_fd().try_clone_to_owned();
         let handle = Handle(handle.or_err(ErrorType::ConnectError, "no file descriptor is left")?);
         let mut stream = Stream::from(socket);
-        // pingora keeps the digest as long as the connection. The digest is meant for upstream proxies, which
-        // the gateway does not have.
+        // Store the duplicate descriptor in pingora's proxy digest, which lives as long as the connection.
+        // That field is meant for upstream proxies, but the gateway uses none.
         let (response, ()) = http::Response::new(()).into_parts();
         stream.set_proxy_digest(ProxyDigest::new(
             Box::new(response.into()),
@@ -98,7 +98,8 @@ impl Connect for Dialer {
 }
 
 impl SentRequest {
-    /// Call this just before the request is sent. Returns `None` if [`Dialer`] did not open the connection.
+    /// Records the connection's TCP counters. Call this just before the request is sent. Returns `None` if
+    /// [`Dialer`] did not open the connection.
     pub fn new(digest: &Digest) -> Option<SentRequest> {
         let connection = digest.proxy_digest.clone()?;
         let before = TcpCounters::read(&connection)?;

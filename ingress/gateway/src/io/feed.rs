@@ -132,7 +132,8 @@ async fn receive(
     }
 }
 
-/// Reports the counters. Each request is reported once, even if the connection breaks.
+/// Sends the request counters to the agent periodically. Each HTTP request is counted in one report, even if
+/// the connection to the agent breaks.
 async fn report(
     writer: &Mutex<OwnedWriteHalf>,
     gateway: &Gateway,

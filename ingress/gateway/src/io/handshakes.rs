@@ -13,8 +13,8 @@ use tokio::task::yield_now;
 static THREADS: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
 
-/// Limits the handshakes of one client. The number that are runnable at a time is at most the gateway's
-/// thread count.
+/// Limits how many TLS handshakes of one client can be runnable at a time. The limit is the gateway's number
+/// of threads.
 pub struct HandshakeLimiter(Semaphore);
 
 impl Default for HandshakeLimiter {
@@ -43,7 +43,7 @@ impl HandshakeLimiter {
     }
 }
 
-/// Returns when the task is polled the next time, which is when the handshake's socket wakes the task.
+/// Waits until this async task is polled again, which happens when the handshake's socket wakes it.
 async fn until_woken() {
     let mut has_slept = false;
     poll_fn(|_| match std::mem::replace(&mut has_slept, true) {

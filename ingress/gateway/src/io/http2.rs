@@ -23,7 +23,8 @@ use crate::core::framing;
 /// The connection-level receive window: how many body bytes a client may send in total before the tasks read
 /// them.
 pub const CONNECTION_WINDOW_SIZE: u32 = 2 << 20;
-/// A body of up to this size fits into the memory that is reserved for every request.
+/// The max size of a small body, in bytes. Such a body fits into the memory that is reserved for every
+/// request.
 const SMALL_BODY_SIZE: u64 = 64 * 1024;
 
 /// Wraps the proxy for HTTP/2, and adds memory accounting and the upload timeout.

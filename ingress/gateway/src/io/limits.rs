@@ -31,8 +31,8 @@ pub const MAX_CONCURRENT_STREAMS: u32 = 100;
 pub const MAX_CANCEL_BURST: u32 = 1000;
 pub const CANCEL_REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The bytes reserved per connection, for its TLS state and the kernel's unsent data. The file descriptor
-/// limit is converted to bytes at the same rate.
+/// The bytes reserved per connection, for its TLS state and the kernel's unsent data. The memory budget is
+/// also capped at this many bytes per available file descriptor.
 pub const CONNECTION_MEMORY: u64 = 64 * 1024;
 /// The bytes reserved per open request. They cover its head, pingora's buffers, and the connection to the
 /// task with its two file descriptors. A stalled body needs more; see [`super::body_tracker`].
@@ -41,7 +41,7 @@ pub const REQUEST_MEMORY: u64 = 256 * 1024;
 const MIN_MEMORY_BUDGET: u64 = 16 << 20;
 /// The number of file descriptors set aside for other uses, such as files and idle connections to tasks.
 const RESERVED_FDS: u64 = 512;
-/// How many HTTP/2 connections at a time may have a burst of requests parsed.
+/// The max number of HTTP/2 connections whose bursts of requests are parsed at the same time.
 const MAX_CONCURRENT_BURSTS: usize = 4;
 const SHARDS: usize = 64;
 
@@ -115,8 +115,8 @@ pub struct ConnectionPermit {
 pub struct RequestPermit(Arc<Client>);
 
 impl Limits {
-    /// `memory` is the container's memory limit, in bytes. The budget for clients is three quarters of it, or
-    /// of the host's memory.
+    /// Creates the limits. `memory` is the container's memory limit, in bytes. The budget for clients is
+    /// three quarters of that limit or of the host's memory, whichever is less.
     pub fn new(memory: Option<u64>, max_per_client: u32, timeouts: Timeouts) -> Limits {
         let by_memory = memory.unwrap_or(u64::MAX).min(host_memory()) / 4 * 3;
         let by_files = raise_fd_limit()

@@ -17,8 +17,8 @@ use tracing::warn;
 use crate::core::eviction::{self, Consumer};
 
 const SHARDS: usize = 64;
-/// Eviction frees an extra fraction of the budget (its size divided by this number), because each round must
-/// scan all accounts.
+/// Each eviction frees extra memory: the budget's size divided by this number. That makes evictions less
+/// frequent, which matters because each one scans all accounts.
 const HEADROOM_DIVISOR: u64 = 32;
 /// The minimum time between two warnings in the log.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -52,7 +52,7 @@ pub struct MemoryAccount {
     evicted: Notify,
 }
 
-/// Memory that is charged to an account until this value is dropped.
+/// Memory that is reserved in an account. Dropping this value releases it.
 pub struct Reservation {
     account: Arc<MemoryAccount>,
     pub bytes: u64,
@@ -180,7 +180,7 @@ impl MemoryAccount {
     }
 
     fn usage(&self, now: u64) -> Consumer {
-        // A connection with open requests never counts as idle, although its requests may.
+        // A connection with open requests never counts as idle. Each of its requests has its own idle time.
         let waited = match self.requests.load(Ordering::Relaxed) {
             0 => now.saturating_sub(self.last_progress.load(Ordering::Relaxed)),
             _ => 0,

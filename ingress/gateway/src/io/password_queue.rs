@@ -25,8 +25,8 @@ const MAX_CLIENTS: usize = 16 * 1024;
 
 pub struct PasswordQueue {
     cores: Arc<Semaphore>,
-    /// A client that recently sent a wrong password needs a permit of this semaphore before it waits for a
-    /// core.
+    /// The semaphore for clients that recently sent a wrong password. They need one of its permits before
+    /// they may wait for a core.
     guessing: Arc<Semaphore>,
     clients: Mutex<HashMap<Source, Client>>,
 }
@@ -37,7 +37,7 @@ struct Client {
     last_failure: Option<Instant>,
 }
 
-/// Shows that a check has reached the front of its client's queue.
+/// A permit that shows that a password check has reached the front of its client's queue.
 pub struct ClientPermit {
     client: Source,
     permit: OwnedSemaphorePermit,
@@ -66,7 +66,7 @@ impl PasswordQueue {
         Some(ClientPermit { client, permit })
     }
 
-    /// Waits for a core.
+    /// Waits until a CPU core is available for the password check.
     pub async fn acquire_core(&self, first: ClientPermit) -> CheckPermit {
         let last_failure = self
             .clients()

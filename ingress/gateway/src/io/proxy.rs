@@ -34,13 +34,14 @@ mod routing;
 
 /// The minimum number of other tasks to try if a task does not accept a request.
 const MIN_RETRIES: usize = 2;
-/// The error that replaces the task's response with [`ProxyContext::reply`].
+/// The error type that makes pingora drop the task's response, so that [`ProxyContext::reply`] is sent
+/// instead.
 const REPLACED: ErrorType = ErrorType::new("Replaced");
 
 /// The proxy of one thread. Each thread has its own connections to tasks.
 pub struct Proxy {
     gateway: Arc<Gateway>,
-    /// The pingora modules for requests whose responses may be compressed.
+    /// The pingora modules that are added to a request if its response may be compressed.
     compression_modules: HttpModules,
 }
 
@@ -128,7 +129,7 @@ impl ProxyHttp for Proxy {
             }
             ctx.tried.push(active.task.clone());
         }
-        // Nothing of the request was sent.
+        // No part of the request was sent, so it is safe to retry.
         error.set_retry(self.can_retry(ctx));
         error
     }
@@ -169,7 +170,8 @@ impl ProxyHttp for Proxy {
             .is_some_and(|response| !response.status.is_informational());
         let is_broken = error.esource() == &ErrorSource::Upstream
             && !matches!(error.etype(), ErrorType::ReadTimedout | ErrorType::WriteTimedout);
-        // An HTTP/2 task reports explicitly that it did not process the request.
+        // The task has not processed the request if it says so (HTTP/2), or if the TCP counters show that the
+        // request never arrived.
         let is_unprocessed = error.retry == RetryType::Decided(true)
             || ctx.sent.take().is_some_and(|sent| sent.is_undelivered());
         let may_repeat = is_unprocessed || session.req_header().method.is_idempotent();

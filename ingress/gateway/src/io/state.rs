@@ -30,7 +30,7 @@ pub struct Gateway {
     pub name: HeaderValue,
 }
 
-/// The state that one feed describes.
+/// The gateway's configuration, built from one feed (an update from the agent).
 #[derive(Debug, Default)]
 pub struct State {
     pub table: Table,
@@ -61,7 +61,7 @@ impl State {
             table: Table::new(feed, Some(&previous.table)),
             tasks: Tasks::new(feed, &previous.tasks),
             certificates,
-            // The table reports invalid settings.
+            // Ignore invalid settings here, because the routing table reports them.
             trusted: Settings::read(&feed.settings).0.trusted,
             logs_access,
             challenges: challenges.collect(),

@@ -70,8 +70,8 @@ impl SubrequestClient {
             .await
     }
 
-    /// The future is boxed. Otherwise it would enlarge the future of every request, although few requests
-    /// need a subrequest.
+    /// Runs a subrequest with a timeout. Its future is boxed so that it does not enlarge the future of every
+    /// request, since few requests need a subrequest.
     async fn with_timeout(
         &self,
         future: Pin<Box<impl Future<Output = Result<Subresponse, Error>>>>,
@@ -149,7 +149,7 @@ impl SubrequestClient {
     }
 }
 
-/// Returns `None` if the response is too large.
+/// Sends a subrequest on `session`, and reads the response. Returns `None` if the response is too large.
 async fn exchange(
     session: &mut HttpSession,
     subrequest: &Subrequest,

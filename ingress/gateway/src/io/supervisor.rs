@@ -32,8 +32,8 @@ pub struct Options {
     /// The ports for HTTP and HTTPS. They are bound on all addresses.
     pub http: u16,
     pub https: u16,
-    /// The workers' program, which must call [`super::worker::run`]. If the file is replaced, a worker from
-    /// the new file takes over.
+    /// The executable to start as a worker. It must call [`super::worker::run`]. If the file is replaced, a
+    /// worker from the new file takes over.
     pub program: PathBuf,
     pub arguments: Vec<OsString>,
 }
@@ -75,7 +75,8 @@ struct Supervisor {
     current: Option<Worker>,
     next: Option<Worker>,
     draining: Vec<Worker>,
-    /// A version whose worker never became ready. No worker is started from this version again.
+    /// A version of the executable whose worker never became ready. No worker is started from this version
+    /// again.
     broken: Option<Version>,
 }
 

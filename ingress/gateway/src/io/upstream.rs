@@ -33,7 +33,7 @@ const STREAM_WINDOW_SIZE: u32 = 256 * 1024;
 /// The size of a socket's buffers if the container has a memory limit, in bytes. The kernel doubles it.
 const SOCKET_BUFFER_SIZE: usize = 128 * 1024;
 
-/// All tasks of the feed, by id.
+/// The state of all tasks that the gateway can send requests to, by task id.
 #[derive(Debug)]
 pub struct Tasks {
     by_id: HashMap<String, Arc<Task>>,
@@ -45,8 +45,8 @@ pub struct Task {
     pub id: String,
     /// The value of the sticky cookie that names this task. All gateways compute the same value.
     cookie: String,
-    /// Keeps the pooled connections of different tasks apart, even if a task gets the address of a former
-    /// task.
+    /// The task's key in pingora's connection pool. It keeps the connections of different tasks apart, even
+    /// if a task gets the address of a former task.
     group: u64,
     open_requests: AtomicU32,
     /// When the task's cooldown ends, in milliseconds after [`Tasks::start`].
@@ -71,11 +71,12 @@ impl Default for Tasks {
 }
 
 impl Tasks {
-    /// Tasks that were already in the previous feed keep their counters.
+    /// Builds the set of tasks from a feed. Tasks that were already in the previous feed keep their counters.
     pub fn new(feed: &Feed, previous: &Tasks) -> Tasks {
         let hasher = RandomState::new();
         let ids = feed.services.iter().flat_map(|service| {
-            // With `lbswarm`, the only backend is the virtual IP, under the id of the service.
+            // With the label `traefik.swarm.lbswarm`, the only backend is the virtual IP. It is tracked under
+            // the service's id.
             let vip = service.vip.map(|_| &service.id);
             service.tasks.iter().map(|task| &task.task_id).chain(vip)
         });
@@ -122,7 +123,8 @@ impl Tasks {
                 .then(|| task.open_requests.load(Ordering::Relaxed))
         };
         let chosen = balance::choose(target.backends.len(), rand::random(), load)?;
-        // If no task was available, the chosen task may be gone or already tried.
+        // If every task was to be avoided, `choose` may have picked one that is gone or already tried. So
+        // take the first usable task from that position on.
         let candidates = target.backends[chosen..].iter().chain(&target.backends[..chosen]);
         let mut candidates = candidates.filter_map(|backend| Some((task_of(backend)?, backend)));
         let (task, backend) = candidates.find(|(task, _)| !is_tried(task))?;
@@ -216,8 +218,8 @@ impl ActiveRequest {
         options.verify_cert = false;
         options.verify_hostname = false;
         options.max_h2_streams = MAX_STREAMS;
-        // Clients share a connection to a task. Clients that read nothing must not use up the window of the
-        // others.
+        // Many clients share one HTTP/2 connection to a task. Make the connection's window large enough that
+        // clients who read nothing cannot use it up.
         options.h2_stream_window_size = Some(STREAM_WINDOW_SIZE);
         options.h2_connection_window_size = Some(2 * STREAM_WINDOW_SIZE * MAX_STREAMS as u32);
         options.alpn = match scheme {
@@ -230,7 +232,8 @@ impl ActiveRequest {
             idle: Duration::from_secs(15),
             interval: Duration::from_secs(5),
             count: 3,
-            // This limit is longer, because it also ends uploads that a task does not read.
+            // This timeout is longer than the keepalive timeout, because it also aborts uploads that a task
+            // does not read.
             user_timeout: Duration::from_secs(120),
         });
         Box::new(peer)

@@ -38,9 +38,9 @@ const NOTSENT_LOWAT: u32 = 256 * 1024;
 /// The value to use instead of [`NOTSENT_LOWAT`] if the container has a memory limit.
 const NOTSENT_LOWAT_LOW_MEMORY: u32 = 32 * 1024;
 
-/// How long the last worker keeps accepting connections after the shutdown signal.
+/// How long a worker keeps accepting connections after the shutdown signal, if no other worker takes over.
 const SHUTDOWN_ACCEPT_PERIOD: Duration = Duration::from_secs(1);
-/// The process exits once it has had no connections for this long.
+/// During shutdown, the process exits once it has had no connections for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
 /// The timeout for sending the final report to the agent.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);

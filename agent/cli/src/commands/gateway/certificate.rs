@@ -173,14 +173,14 @@ fn state_text(row: &CertificateRow) -> String {
     text
 }
 
-/// What Traefik stores for one resolver (pkg/provider/acme/account.go and provider.go).
+/// One certificate resolver in Traefik's `acme.json` (pkg/provider/acme/account.go and provider.go).
 #[derive(Debug, Deserialize)]
 struct Resolver {
     #[serde(rename = "Certificates", default)]
     certificates: Option<Vec<TraefikCertificate>>,
 }
 
-/// Certificate and key are base64-encoded PEM.
+/// One certificate in Traefik's `acme.json`. The certificate and its key are base64-encoded PEM.
 #[derive(Debug, Deserialize)]
 struct TraefikCertificate {
     certificate: String,
@@ -204,7 +204,8 @@ fn parse_acme_json(text: &str) -> anyhow::Result<Vec<(String, String)>> {
         .collect()
 }
 
-/// An unusable certificate does not stop the import of the others.
+/// Imports the certificates in Traefik's `acme.json`. An unusable certificate does not stop the import of the
+/// others.
 async fn import(file: &Path) -> anyhow::Result<()> {
     let entries = parse_acme_json(&read(file)?).with_context(|| file.display().to_string())?;
     let mut failed = 0;

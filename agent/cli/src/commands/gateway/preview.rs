@@ -50,7 +50,8 @@ pub fn check_constraint(settings: &Labels, config: &GatewayConfig) -> anyhow::Re
     Ok(())
 }
 
-/// What is served now, and what would be served with these settings.
+/// Returns two reports on the gateway's routes: the current routes, and the routes that `settings` would
+/// produce.
 pub fn reports(mut config: GatewayConfig, settings: &Labels) -> (Report, Report) {
     let current = config.is_on.then(|| Table::new(&config.feed, None));
     config.feed.settings.extend(settings.clone());
@@ -58,7 +59,8 @@ pub fn reports(mut config: GatewayConfig, settings: &Labels) -> (Report, Report)
     (current.map(|table| table.report()).unwrap_or_default(), after)
 }
 
-/// Warnings about routes that Traefik's static configuration may have treated differently.
+/// Returns warnings about routes that may behave differently than under Traefik, where they depended on its
+/// static configuration.
 pub fn warnings(report: &Report) -> Vec<String> {
     let is_plain = |row: &&RouterRow| row.is_served() && row.entry_points.is_empty() && !row.tls;
     let plain: BTreeSet<&str> = report

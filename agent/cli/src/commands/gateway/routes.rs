@@ -75,8 +75,8 @@ impl GatewayConfig {
     }
 }
 
-/// Fetches the gateway's configuration. While the gateway is off, it has the settings that `skep gateway on`
-/// would use.
+/// Fetches the gateway's configuration. If the gateway is off, the result has the settings that
+/// `skep gateway on` would use.
 pub async fn fetch_config() -> anyhow::Result<GatewayConfig> {
     let mut config: GatewayConfig = skep_client::get("/skep/gateway").await?;
     if !config.is_on && config.saved_spec.is_none() {
@@ -268,7 +268,8 @@ pub async fn middleware(command: &MiddlewareCommand) -> anyhow::Result<()> {
     update(&service, &spec).await
 }
 
-/// Checks the hashes of `basicauth.users` now. The routing table checks them only once a router uses them.
+/// Validates the password hashes in the option `basicauth.users`. The routing table would check them only
+/// later, when a router uses the middleware.
 fn check_users(key: &str, value: &str) -> anyhow::Result<()> {
     const USERS: &str = "basicauth.users";
     if key.eq_ignore_ascii_case(USERS) {

@@ -21,7 +21,7 @@ struct Status {
     label_errors: usize,
 }
 
-/// `tasks_path` is the API path that lists the gateway's tasks.
+/// Prints the gateway's status. `tasks_path` is the API path that lists the gateway's tasks.
 pub async fn show(output: &Output, tasks_path: &str) -> anyhow::Result<()> {
     let Some(service) = find_service().await? else {
         return output.output.print(Status::default(), format_status);

@@ -17,14 +17,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The two services that run this program.
+/// The names of the two test services that run this program.
 pub const PLAIN: &str = "skep-test-plain";
 pub const ENCRYPTED: &str = "skep-test-encrypted";
 pub const PORT: u16 = 80;
 /// How long to wait until DNS returns all containers.
 const DNS_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A task's name resolves before its program listens, so failed connections are retried for this long.
+/// How long failed connections are retried. Retries are needed because a task's name resolves before the task
+/// listens.
 const RETRY_PERIOD: Duration = Duration::from_secs(8);
 /// How long egress connections are retried. The target port belongs to the other test service, whose tasks
 /// may start later.
@@ -61,7 +62,7 @@ pub struct PeerReport {
     pub tasks: BTreeMap<String, String>,
     /// The error of each connection to the virtual IP. It is empty on success.
     pub vip: Vec<String>,
-    /// The targets outside of this node, each with the error of a connection. The error is empty on success.
+    /// Maps each target outside this node to the connection's error. The error is empty on success.
     pub egress: BTreeMap<String, String>,
 }
 
@@ -152,7 +153,7 @@ async fn egress(peer: &PeerOptions, node: &str) -> BTreeMap<String, String> {
     join_all(results).await.into_iter().collect()
 }
 
-/// Returns only IPv4 addresses, so that each container counts once.
+/// Resolves a name. Returns only IPv4 addresses, so that each container counts once.
 async fn resolve(name: &str) -> Vec<SocketAddr> {
     match timeout(ATTEMPT_TIMEOUT, lookup_host((name, PORT))).await {
         Ok(Ok(addresses)) => addresses.filter(SocketAddr::is_ipv4).collect(),

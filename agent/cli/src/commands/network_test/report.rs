@@ -14,7 +14,7 @@ use super::peer::{ENCRYPTED, PLAIN, PeerReport, SourceAddress};
 pub struct Results {
     pub nodes: Vec<String>,
     pub reports: Vec<PeerReport>,
-    /// Nodes by the address of their container.
+    /// Maps each test container's address to its node.
     pub addresses: BTreeMap<String, String>,
     /// Why the container of a node has not started.
     pub unstarted: BTreeMap<String, String>,
@@ -44,11 +44,12 @@ pub enum ClientAddress {
 }
 
 impl ClientAddress {
-    /// Classifies a connection from the local node to the node that advertises `entry`.
+    /// Classifies a connection from this node to a published port. `entry` is the advertised address of the
+    /// node that was dialed.
     pub fn classify(source: SourceAddress, local_ip: IpAddr, entry: IpAddr) -> Self {
         let is_masqueraded = !is_public(source.sent) && is_public(source.seen) && source.seen != entry;
         if entry == local_ip {
-            // A node's own connections do not pass its uplink.
+            // A connection from this node to itself does not pass through the uplink, so it proves nothing.
             Self::Untested
         } else if source.seen == source.sent || source.seen == local_ip {
             Self::Preserved
@@ -76,7 +77,7 @@ impl Results {
             .find(|report| report.node == node && report.service == service)
     }
 
-    /// The nodes whose containers responded to this one.
+    /// Returns the nodes whose containers responded to the container that wrote `report`.
     fn reached(&self, report: &PeerReport) -> BTreeSet<&str> {
         let responded = report.tasks.iter().filter(|(_, error)| error.is_empty());
         responded

@@ -17,7 +17,7 @@ use super::replication;
 use crate::commands::stats::format_bytes;
 use crate::commands::tables::table;
 
-/// A backup may be this far ahead of this host's clock.
+/// How far a backup's timestamp may be ahead of this host's clock, in seconds.
 const MAX_CLOCK_SKEW_S: i64 = 300;
 
 #[derive(Debug, clap::Args)]
@@ -107,9 +107,10 @@ pub fn find_by_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<
     Ok(first)
 }
 
-/// The backups of the volume with this id, oldest first. Another swarm's backups count only if they predate
-/// this swarm's first backup of the volume, which excludes those of a restore drill. Backups with a future
-/// timestamp never count.
+/// Returns the backups of the volume `id`, oldest first. Backups with a future timestamp are omitted.
+///
+/// Backups from another swarm are included only if they are older than this swarm's first backup of the
+/// volume. That omits backups made by a swarm that was restored only as a test.
 pub fn for_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&'a Backup> {
     let limit = (Timestamp::now().as_second() + MAX_CLOCK_SKEW_S) * SECOND;
     let mut matching: Vec<&Backup> = oldest_first
@@ -140,7 +141,8 @@ pub fn show(backup: &Backup, own_swarm: &str) {
     );
 }
 
-/// Finds and prints the backup. The returned location keeps only the volumes that the backup contains.
+/// Finds and prints the backup that the user selected. The returned location lists only the volumes that are
+/// in the backup.
 async fn find(
     selector: &VolumeSelector,
     choice: &BackupSelector,
@@ -209,7 +211,7 @@ pub fn format_local_time(nanos: i64) -> String {
         .to_string()
 }
 
-/// Finds and prints the standby's recovery point for `--at`.
+/// Finds and prints the recovery point (a snapshot on the standby node) that `--at` selects.
 async fn find_recovery_point(
     selector: &VolumeSelector,
     choice: &BackupSelector,

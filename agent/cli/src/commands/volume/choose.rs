@@ -78,8 +78,8 @@ pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Finds the backup with this id. Without an id, uses the recorded backup, or else the volume's newest backup
-/// in the repository.
+/// Finds the backup with this id. Without an id, uses the backup that the swarm has recorded for the volume,
+/// or else the volume's newest backup in the repository.
 async fn find_backup(volume: &VolumeDescription, id: Option<&str>) -> anyhow::Result<Choice> {
     let all = backups::fetch_all(Some(&volume.name)).await?;
     let found = match id.or(volume.backup.as_ref().map(|backup| backup.id.as_str())) {

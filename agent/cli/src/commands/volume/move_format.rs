@@ -5,7 +5,8 @@ use skep_api::{MoveRow, Proposal, ProposedMove};
 use crate::commands::stats::format_bytes;
 use crate::commands::tables::table;
 
-/// The estimate assumes a network of 1 Gbit/s, and disks that keep up with it.
+/// The assumed transfer rate, for estimating how long a move takes. It corresponds to a network of 1 Gbit/s,
+/// and disks that keep up with it.
 const BYTES_PER_SECOND: u64 = 100_000_000;
 
 fn estimate_duration(size: u64) -> String {

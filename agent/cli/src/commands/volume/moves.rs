@@ -157,7 +157,8 @@ async fn fetch_all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
     }
 }
 
-/// Cancels the undecided moves of this volume, or all of them. Returns whether there were any.
+/// Cancels the unfinished moves of `volume`, or of all volumes if it is `None`. Returns whether there were
+/// any.
 pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
     let mut rows = fetch_all().await?;
     rows.retain(|row| volume.is_none_or(|volume| row.volumes.iter().any(|name| name == volume)));

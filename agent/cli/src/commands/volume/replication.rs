@@ -131,7 +131,8 @@ pub fn since(at: i64) -> String {
     format_age(Timestamp::now().as_second() - at / SECOND)
 }
 
-/// Describes the actual interval if it is clearly longer than the configured one. Times are in seconds.
+/// Returns a note if the actual replication interval (`real`) is clearly longer than the configured one
+/// (`every`). Both are in seconds.
 pub fn lag_note(every: i64, real: i64) -> Option<String> {
     (real > every + every / 2 + 5).then(|| format!("the last two copies were {} apart", format_age(real)))
 }

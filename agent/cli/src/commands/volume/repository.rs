@@ -57,7 +57,8 @@ enum RepositoryCommand {
 
 pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
     let before: Option<RepositoryInfo> = request(Request::Repository).await?;
-    // The swarm may hold the only key to the current backups.
+    // Give up the current repository only if the user has confirmed its password. Otherwise the swarm may
+    // hold the only key to its backups.
     let may_leave = before
         .as_ref()
         .is_none_or(|repository| repository.is_password_confirmed);

@@ -63,7 +63,7 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
     let target = target.canonicalize()?;
     let mut dirs = Vec::new();
     for name in names {
-        // Creating the directory also fails for the names `.` and `..`.
+        // The names `.` and `..` need no special check, because creating such a directory fails.
         let dir = target.join(name.trim_start_matches('/').replace('/', "-"));
         fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
         dirs.push(dir);

@@ -20,8 +20,8 @@ pub struct NodeContext {
     pub etc_files: Vec<FileMount>,
     /// The task's secrets and configs.
     pub files: Vec<FileMount>,
-    /// The Engine network for each of the task's networks, in the task's order. Empty means the Engine's
-    /// default bridge.
+    /// The Engine network for each of the task's networks, in the task's order. If the list is empty, the
+    /// container uses the Engine's default bridge.
     pub networks: Vec<(String, Option<NetworkAttachment>)>,
 }
 
@@ -32,7 +32,7 @@ pub enum CreateError {
     Template(#[from] ExpandError),
     #[error("{0}")]
     Mount(String),
-    /// An older Engine would silently ignore the option.
+    /// The Engine is too old for an option, and would silently ignore it.
     #[error("{option} needs version 1.{since} of the Docker Engine's API, this node has 1.{have}")]
     EngineTooOld {
         option: &'static str,

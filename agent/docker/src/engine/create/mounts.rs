@@ -12,7 +12,7 @@ use skep_orchestrator::docker_socket;
 
 use super::context::{CreateError, NodeContext};
 
-/// Fails if the node's Engine is too old for an option of a mount.
+/// Builds all mounts of a task's container. Fails if the node's Engine is too old for a mount option.
 pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Vec<Mount>, CreateError> {
     let mut mounts = Vec::with_capacity(spec.mounts.len() + context.files.len() + 1);
     for requested in &spec.mounts {
@@ -74,7 +74,7 @@ fn mount(requested: &MountSpec, spec: &ContainerSpec, context: &NodeContext) -> 
     })
 }
 
-/// Fails if the mount is invalid on any node. Uses the Engine's error texts: moby
+/// Fails if the mount is invalid, regardless of the node. Uses the Engine's error texts: moby
 /// daemon/cluster/executor/container/validate.go and daemon/volume/mounts/linux_parser.go.
 pub fn check(mount: &MountSpec) -> Result<(), CreateError> {
     let MountSpec { source, target, .. } = mount;

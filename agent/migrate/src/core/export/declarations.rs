@@ -109,12 +109,12 @@ impl<'a> Declarations<'a> {
         self.declare("volumes", name, translate(options, VOLUME))
     }
 
-    /// Stores the definition under a key that is unused or already has the same definition, and returns the
-    /// key. Adds a `name` field if the CLI would derive a different name from that key.
+    /// Adds a definition to `section`, and returns its key. An existing key is reused only if it has the same
+    /// definition. Adds a `name` field if the docker CLI would derive a different name from the key.
     fn declare(&mut self, section: &str, name: &str, definition: Value) -> String {
         let is_external = definition["external"] == true;
         let short = self.unscoped(name).filter(|_| !is_external).unwrap_or(name);
-        // The name of a volume can be a template.
+        // Replace special characters, because the name of a volume can be a template.
         let mut key = short.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "_");
         loop {
             let derived = if is_external {

@@ -11,7 +11,8 @@ use super::values::{
 /// The label in which the CLI records the image as written in the stack file.
 const IMAGE_LABEL: &str = "com.docker.stack.image";
 
-/// `OomScoreAdj` is missing on purpose: the CLI accepts `oom_score_adj` in a stack file, and ignores it.
+/// The settings that map from `ContainerSpec` to the service's entry. `OomScoreAdj` is missing on purpose:
+/// the docker CLI accepts `oom_score_adj` in a stack file, but ignores it.
 const CONTAINER: &[Setting] = &[
     ("/Command", "entrypoint", identity),
     ("/Args", "command", identity),
@@ -265,7 +266,7 @@ fn networks(key: &str, spec: &mut Value, declared: &mut Declarations, notes: &mu
     for attachment in array_mut(&mut attachments, "") {
         let (network, name) = declared.network(text(&attachment["Target"]));
         let mut aliases = attachment["Aliases"].as_array().cloned().unwrap_or_default();
-        // The CLI appends the service's name, except on the predefined networks.
+        // The docker CLI appends the service's name to the aliases, except on the predefined networks.
         if aliases.pop_if(|last| *last == key).is_none() && !matches!(name.as_str(), "host" | "bridge") {
             notes.push(format!(
                 "a deployment adds the alias {key} on {name}, which replaces the tasks"

@@ -14,7 +14,8 @@ use skep_network::core::address_set::AddressSet;
 use super::rule::{self, Action, Chains, Packet, RuleMatch, parse_addresses};
 
 const CHAIN: &str = "DOCKER-USER";
-/// The kernel rejects loops, and jumps that nest deeper than this (NFT_JUMP_STACK_SIZE).
+/// The max nesting depth of jumps between chains. The kernel rejects deeper jumps, and loops
+/// (NFT_JUMP_STACK_SIZE).
 const MAX_JUMP_DEPTH: usize = 16;
 
 /// The firewall and routing configuration of one host, as raw command output.
@@ -69,12 +70,12 @@ pub struct Filter {
     clients_by_interface: BTreeMap<String, AddressSet>,
     local_addresses: BTreeMap<String, AddressSet>,
     bridges: BTreeMap<String, AddressSet>,
-    /// The address of the routing mesh on the gateway bridge.
+    /// The address of the routing mesh on `docker_gwbridge`.
     mesh: Option<AddressSet>,
 }
 
 impl Filter {
-    /// `all` is the set of all addresses of the family.
+    /// Parses a host's rules and routes. `all` is the set of all addresses of the family.
     pub fn read(listings: &Listings, nat: &str, all: AddressSet) -> Filter {
         let ingress = nat.lines().filter(|line| line.starts_with("-A DOCKER-INGRESS "));
         let mut destinations =
@@ -221,8 +222,8 @@ struct Evaluator<'a> {
 }
 
 impl Evaluator<'_> {
-    /// Returns the clients that are finally allowed. `after` holds the clients that are allowed if the chain
-    /// returns.
+    /// Evaluates the chain `name`, and returns the clients that are allowed in the end. `after` holds the
+    /// clients that are allowed if the chain returns without a verdict.
     fn evaluate_chain(&mut self, name: &str, after: &AddressSet, depth: usize) -> AddressSet {
         let chains = self.chains;
         let mut allowed = after.clone();

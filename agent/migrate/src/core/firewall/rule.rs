@@ -74,7 +74,7 @@ pub enum Action {
     Accept,
     Drop,
     Return,
-    /// The target may also be an extension that Skep does not know, such as `NFQUEUE`.
+    /// A jump to another chain, or to a target extension that Skep does not know, such as `NFQUEUE`.
     Jump(String),
     Goto(String),
 }
@@ -110,7 +110,7 @@ pub fn parse_chains(saved: &str) -> Chains {
 }
 
 impl Rule {
-    /// Returns `None` for a non-terminating rule, and for Skep's own rules.
+    /// Parses one rule. Returns `None` for a non-terminating rule, and for Skep's own rules.
     fn read(line: &str) -> Option<Rule> {
         let mut words = split_words(line).into_iter().skip(2);
         let mut conditions = Vec::<Condition>::new();

@@ -66,7 +66,7 @@ fn spec(spec: &mut Message) -> ClusterSpec {
 fn ca_config(config: &mut Message) -> CaConfig {
     config.mark_unsupported_if_set(2, "external certificate authorities");
     config.mark_unsupported_if_set(3, "a root certificate of your own (--ca-cert)");
-    // Skip the key of that root certificate.
+    // Skip the key of the custom root certificate (`--ca-cert`).
     config.skip(&[4]);
     CaConfig {
         node_cert_expiry: config.nanos(1).unwrap_or_default(),

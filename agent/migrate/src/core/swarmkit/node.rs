@@ -18,7 +18,7 @@ pub fn node(node: &mut Message) -> Node {
         status.skip_rest();
         parsed
     });
-    // The status of a manager often has the address 0.0.0.0 or 127.0.0.1.
+    // Read the advertised address, because the `Status` of a manager often has only 0.0.0.0 or 127.0.0.1.
     let advertised = node.message(6, "ManagerStatus", |status| {
         let address = status.string(2).parse::<SocketAddr>().ok();
         status.skip_rest();

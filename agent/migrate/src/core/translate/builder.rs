@@ -33,7 +33,8 @@ pub struct Builder<'a> {
     /// The labels that replace the rules in `DOCKER-USER`.
     pub allowed: &'a [AllowRule],
     pub state: ClusterState,
-    /// A clock that advances by one with each command, because the tasks of a slot are ordered by timestamp.
+    /// The timestamp for commands. It advances by one with each command, because the tasks of a slot are
+    /// ordered by timestamp.
     pub now: Timestamp,
     pub notes: Notes,
 }

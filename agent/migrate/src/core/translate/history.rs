@@ -71,7 +71,8 @@ impl Builder<'_> {
     }
 
     /// Records that the task ran and was stopped, and creates its successor. The successor inherits the node
-    /// with the data. The planner would not create a successor if the restart policy is `none`.
+    /// with the data. It is created here because the planner would not create it if the restart policy is
+    /// `none`.
     fn record_stopped(&mut self, service: &OldService, task: &OldTask) -> Result<(), String> {
         if !self.state.nodes.contains_key(&task.node_id) {
             return Err(format!(
@@ -100,7 +101,7 @@ impl Builder<'_> {
         task: &OldTask,
         mut status: TaskStatus,
     ) -> Result<String, String> {
-        // The old container has the old id in its name and labels.
+        // Use a new task id, because the old container still has the old id in its name and labels.
         let id = derive_id(&task.id);
         let create = create_task(service, task, id.clone());
         let node_id = match self.state.nodes.contains_key(&task.node_id) {
@@ -129,7 +130,7 @@ impl Builder<'_> {
             container.container_id.clear();
         }
         self.report(&node_id, &id, status)?;
-        // Verify the result, because a plan silently skips steps that cannot be applied.
+        // Verify the result, because steps that cannot be applied are skipped without an error.
         match self.state.tasks.get(&id) {
             Some(task) if task.ran_at != 0 => Ok(id),
             Some(task) => Err(task.status.err.clone()),

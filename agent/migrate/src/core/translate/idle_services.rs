@@ -49,8 +49,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Picks the host with the current data: the only one in `hosts`, or else the only one on which another
-    /// service runs with one of the volumes.
+    /// Picks the host that has the current data. If `hosts` has several, picks the one on which another
+    /// service runs with one of the volumes, provided that there is exactly one.
     fn current_host(&self, hosts: &[&Node], volumes: &[String]) -> Option<String> {
         let is_used_on = |node: &Node| {
             let tasks = self.old.tasks.iter();

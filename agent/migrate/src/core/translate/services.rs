@@ -31,8 +31,8 @@ impl Builder<'_> {
                 self.notes.add_uncertainty(Loss::Data, text);
             }
             self.pin_idle_slots(service, &mut import.pins);
-            // Set this after importing the history, because the recorded tasks must not trigger the startup
-            // period.
+            // Set `import` only after importing the history. Otherwise the recorded tasks would start the
+            // service's start-up period.
             if let Some(mut created) = self.state.services.edit(&service.id) {
                 created.import = Some(import);
             }
@@ -63,7 +63,7 @@ impl Builder<'_> {
                 rollback: false,
             }))?;
         }
-        // Validate the previous spec here, because a rollback checks it only against the state.
+        // Validate the previous spec here, because a rollback checks only that it fits the swarm's state.
         let is_valid = |spec: &ServiceSpec| {
             let id = id.clone();
             let spec = spec.clone();

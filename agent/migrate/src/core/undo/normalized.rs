@@ -11,7 +11,8 @@ use skep_orchestrator::state::{ClusterState, networks_of, uses_ingress};
 use crate::core::groups::STACK_LABEL;
 use crate::core::translate::with_allocated_ports;
 
-/// A constraint that no node meets. The next `docker stack deploy` removes it.
+/// A placement constraint that no node meets, used to keep a service's tasks from starting. The next
+/// `docker stack deploy` removes it.
 pub const HOLD_CONSTRAINT: &str = "node.id==held-by-skep-migrate";
 
 #[derive(Default)]
@@ -150,8 +151,8 @@ pub fn is_same_network(desired: &Network, existing: &Network) -> bool {
     desired.id == existing.id || (settings(desired) == settings(existing) && has_subnets)
 }
 
-/// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is
-/// compared only if the desired spec has one.
+/// Returns `spec` with all defaults filled in, for comparison with `desired`. The registry login is compared
+/// only if `desired` has one, because an update cannot remove a login.
 pub fn comparable(spec: &ServiceSpec, desired: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     defaults::insert(&mut spec);

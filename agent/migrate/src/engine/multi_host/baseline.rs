@@ -23,8 +23,8 @@ impl Migrator {
         self.record.store(&self.swarm_dir)
     }
 
-    /// Drops the services that the user removed between two runs from the baseline. Does nothing during an
-    /// unfinished step, whose services are in neither swarm.
+    /// Removes services from the baseline if the user has removed them between two runs. Does nothing during
+    /// an unfinished step, whose services are in neither swarm.
     pub async fn forget_removed_services(&mut self) -> anyhow::Result<()> {
         if matches!(self.record.phase, Phase::Switching { .. }) {
             return Ok(());

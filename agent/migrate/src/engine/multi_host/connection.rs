@@ -17,7 +17,7 @@ use super::protocol::{HostRequest, Method, RESPONSE_PREFIX, Swarm, VERSION};
 use super::record::Host;
 use crate::engine::retry::ConnectionLost;
 
-/// `ssh` disconnects from a host that is silent for 20 s.
+/// The default command for reaching a host. It disconnects from a host that is silent for 20 s.
 pub const DEFAULT_SSH_COMMAND: &str =
     "ssh -o ConnectTimeout=20 -o ServerAliveInterval=5 -o ServerAliveCountMax=4 root@{address}";
 /// The timeout of a request. It is long because Docker may take minutes to stop its containers.
@@ -30,7 +30,7 @@ pub struct HostConnection {
 }
 
 impl HostConnection {
-    /// `ssh` is the command that reaches the host, or `None` for this host.
+    /// Connects to a host. `ssh` is the command that reaches it, or `None` for the local host.
     pub async fn open(host: &Host, ssh: Option<&str>) -> anyhow::Result<HostConnection> {
         let mut argv = match ssh {
             Some(ssh) => [command_for(ssh, host)?, vec!["skep".to_string()]].concat(),

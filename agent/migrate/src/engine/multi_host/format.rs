@@ -18,7 +18,7 @@ use crate::core::steps::{MigrationState, Step};
 use crate::engine::in_place::saved_swarm_dir;
 use crate::engine::swarm_dir_backup::backup_path;
 
-/// The containers of each host, by node id.
+/// The downtime measurements of each host, by node id.
 pub type Measurements = BTreeMap<String, HostMeasurements>;
 
 /// The plan with its steps, up to the step in which the node `until` moves.
@@ -160,7 +160,7 @@ pub fn phase(record: &MigrationRecord) -> String {
 }
 
 /// Describes for the user what runs in Docker Swarm and what runs in Skep. `sealed` has the services of an
-/// unfinished step.
+/// unfinished step, which are in neither swarm.
 pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &ClusterState) -> String {
     let host = |host: &Host| {
         let facts = &observed.statuses[&host.id];

@@ -13,7 +13,7 @@ use skep_network::core::port_forwarding::table::ForwardingTable;
 pub const RESPONSE_PREFIX: &str = "skep-answer: ";
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Every request is idempotent. Bytes are in base64.
+/// A request to one host of the migration. Every request is idempotent. Bytes are base64-encoded.
 #[derive(Serialize, Deserialize)]
 pub enum HostRequest {
     /// Returns [`VERSION`].
@@ -33,7 +33,7 @@ pub enum HostRequest {
     /// Protects the host's volumes, and these images, from pruning. Returns the same as `Inventory`.
     Hold(BTreeSet<String>),
     Release,
-    /// Copies the files of a manager of Docker Swarm.
+    /// Backs up the `swarm` directory if the host is a manager of Docker Swarm.
     SaveFiles,
     RemoveSavedFiles,
     /// Starts Docker and the agent, which an interrupted command may have stopped.
@@ -44,7 +44,8 @@ pub enum HostRequest {
         own: Ipv4Addr,
     },
     EndPassing,
-    /// A Docker API request. `Get` returns the response's JSON.
+    /// Sends a Docker API request to one of the two swarms. With the method `Get`, returns the response's
+    /// JSON.
     Api {
         to: Swarm,
         method: Method,
@@ -53,7 +54,7 @@ pub enum HostRequest {
     },
     /// Returns the encoded state of Skep's swarm.
     State,
-    /// Proposes encoded commands.
+    /// Proposes the encoded import commands to Skep's swarm.
     Import(Vec<String>),
     /// Makes the host the only voter of its Docker swarm.
     ForceNewCluster {
@@ -90,9 +91,9 @@ pub enum Swarm {
 
 #[derive(Serialize, Deserialize)]
 pub struct HostStatus {
-    /// `None` if the host is in neither swarm.
+    /// The swarm that the host is in, or `None` if it is in neither.
     pub swarm: Option<Swarm>,
-    /// Empty if the node works. Otherwise its state, such as `pending` or `locked`.
+    /// The node's state if it does not work, such as `pending` or `locked`. Otherwise empty.
     pub error_state: String,
     pub node_id: String,
     pub is_manager: bool,

@@ -29,7 +29,7 @@ pub struct MigrationRecord {
     pub inputs: TranslationInputs,
     /// The object counts of the old swarm when the migration began.
     pub before: Counts,
-    /// The tasks that must run at the end. Empty once they do.
+    /// The tasks that must run when the migration ends. Cleared once they all run.
     pub baseline: Baseline,
     /// Where the services have run in Docker Swarm during the migration.
     pub service_nodes: ServiceNodes,

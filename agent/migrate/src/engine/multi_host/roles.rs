@@ -68,7 +68,8 @@ impl Migrator {
             facts.iter().filter(may_vote).count() <= 1,
             "the Docker swarm has no majority: look at `journalctl --unit docker` on its managers"
         );
-        // Docker would forget the unlock key, and leave the swarm stopped.
+        // Refuse if the swarm has autolock, because Docker would forget the unlock key, and leave the swarm
+        // stopped.
         ensure!(
             self.reader
                 .clone()

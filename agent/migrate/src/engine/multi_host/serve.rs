@@ -36,7 +36,8 @@ use crate::engine::undo::restore_swarm_dir;
 use crate::engine::write_back::skep_state;
 use crate::engine::{downtime, holds, inventory, progress, swarm_dir_backup};
 
-/// Held while the host switches swarms, because the process of an interrupted command may still be running.
+/// The lock file that is held while the host switches swarms. It is needed because the process of an
+/// interrupted command may still be running.
 const LOCK_FILE: &str = "/run/skep-migrate-host.lock";
 
 /// # Errors
@@ -181,7 +182,8 @@ async fn host_status(swarm_dir: &Path) -> anyhow::Result<HostStatus> {
     })
 }
 
-/// The certificate's organizational unit names the role (swarmkit ca/config.go).
+/// Whether this host's Docker Swarm certificate is a manager's. The certificate's organizational unit names
+/// the role (swarmkit ca/config.go).
 fn has_manager_certificate(swarm_dir: &Path) -> anyhow::Result<bool> {
     let path = swarm_dir.join("certificates/swarm-node.crt");
     let what = || format!("read {}", path.display());
@@ -273,7 +275,7 @@ fn check_return(swarm_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The host must have left Skep's swarm.
+/// Returns this host to Docker Swarm. The host must have left Skep's swarm.
 async fn return_to_docker(swarm_dir: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
     if is_in_docker_swarm(swarm_dir) {

@@ -161,7 +161,8 @@ impl Migrator {
         self.import(&observed, old, &remaining, ImportScope::All).await
     }
 
-    /// Managers become workers before they leave, so that the remaining managers keep their majority.
+    /// Demotes the managers among `hosts` before they leave Docker Swarm, so that the remaining managers keep
+    /// their majority.
     async fn demote(&self, observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
         let votes = |host: &&Host| {
             let facts = &observed.statuses[&host.id];

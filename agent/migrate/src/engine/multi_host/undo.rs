@@ -35,7 +35,8 @@ use crate::engine::write_back;
 type Names = BTreeSet<String>;
 
 impl Migrator {
-    /// With `discard_changes`, an interrupted undo drops the changes that Docker has not applied yet.
+    /// Undoes the migration on all hosts. If this resumes an interrupted undo, `discard_changes` drops the
+    /// changes that Docker has not applied yet.
     pub async fn undo(mut self, consent: &ConsentOptions, discard_changes: bool) -> anyhow::Result<()> {
         self.call_all::<()>(&self.record.hosts, |_| HostRequest::StartServices)
             .await?;
@@ -114,8 +115,8 @@ impl Migrator {
         Ok(())
     }
 
-    /// Returns what must be written back: the state, the names of its services or `None` for everything, and
-    /// the steps for Docker.
+    /// Returns what must be written back to Docker: Skep's state, the names of the services that go back
+    /// (`None` for all), and the steps.
     async fn plan_undo(&mut self) -> anyhow::Result<(Backup, Option<Names>, Difference)> {
         let observed = retry(SWARM_TIMEOUT, async || self.observe().await).await?;
         let is_known = |id: &String| self.record.hosts.iter().any(|host| host.id == *id);
@@ -145,8 +146,8 @@ impl Migrator {
                 .filter(|id| !backup.state.services.contains_key(*id));
             let missing: Ids = missing.cloned().collect();
             copy_services(&mut backup.state, &sealed.state, &missing);
-            // If the power fails before the record says `Undoing`, the new saved state must still work for
-            // the interrupted step.
+            // Keep the saved node id. If the power fails before the record says `Undoing`, the interrupted
+            // migration step must be able to resume from the new saved state.
             backup.node_id = sealed.node_id;
         }
         let gone = backup
@@ -160,7 +161,7 @@ impl Migrator {
         Ok((backup, only, difference))
     }
 
-    /// Returns the last state of Skep's swarm.
+    /// Moves all hosts and services back to Docker Swarm. Returns the last state of Skep's swarm.
     async fn roll_back(&mut self, only: Option<&Names>) -> anyhow::Result<Backup> {
         let backup = SealedState::beside(&self.swarm_dir)
             .load()?
@@ -225,7 +226,7 @@ impl Migrator {
         .await
     }
 
-    /// Workers leave first, because a leaving node notifies a manager.
+    /// Makes all hosts leave Skep's swarm. Workers leave first, because a leaving node notifies a manager.
     async fn leave_skep(&self) -> anyhow::Result<()> {
         retry(SWARM_TIMEOUT, async || {
             let facts = self.fetch_statuses().await?;
@@ -247,7 +248,7 @@ impl Migrator {
         .await
     }
 
-    /// With autolock, this host's Docker is locked after its restart.
+    /// Unlocks this host's Docker swarm if needed. With autolock, the swarm is locked after Docker restarts.
     async fn unlock(&mut self) -> anyhow::Result<()> {
         let key = json!({"UnlockKey": self.read_old()?.cluster.unlock_key});
         let socket = engine_socket(None);

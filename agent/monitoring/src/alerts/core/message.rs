@@ -20,7 +20,8 @@ pub struct Message {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Alert {
-    /// The firing and the resolved alert share this id. If the issue recurs, it gets a new id.
+    /// The alert's id, which is the same when it fires and when it resolves. If the issue recurs, it gets a
+    /// new id.
     pub id: String,
     pub state: State,
     /// Kind of issue, as in docs/reference/troubleshooting.md.
@@ -28,7 +29,7 @@ pub struct Alert {
     pub severity: Severity,
     pub text: String,
     pub remedy: String,
-    /// RFC 3339.
+    /// When the issue began, in RFC 3339.
     pub since: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ended: Option<String>,

@@ -38,7 +38,8 @@ pub struct AlertRow {
     pub sent: Option<String>,
 }
 
-/// `found` holds the current issues, except those that only the leader checks for.
+/// Builds the status for `skep alert ls`. `found` holds the current issues, except those that only the leader
+/// checks for.
 pub fn alert_status(state: &ClusterState, found: Vec<HealthIssue>) -> AlertStatus {
     let stored = stored_alerts(state);
     let tracked = stored.as_ref().map(|stored| &stored.tracker.faults);

@@ -34,7 +34,7 @@ pub struct AlertTracker {
     pub next_at: i64,
 }
 
-/// Times are in Unix seconds.
+/// A health issue, and the state of its alert. Times are in Unix seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrackedIssue {
     /// The finding that was sent, or will be sent.
@@ -190,8 +190,8 @@ impl AlertTracker {
         self.next_at = now + delay;
     }
 
-    /// Returns the state that the next leader needs. It omits what that leader can observe itself, so it
-    /// rarely changes.
+    /// Returns the part of the state that is stored for the next leader. Whatever a leader can observe itself
+    /// is omitted, so the result rarely changes.
     pub fn persistent_state(&self, now: i64, after: i64) -> AlertTracker {
         let mut state = self.clone();
         state

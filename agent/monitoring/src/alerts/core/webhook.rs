@@ -12,15 +12,15 @@ use skep_orchestrator::state::ClusterState;
 
 use super::tracker::AlertTracker;
 
-/// Label of the secret. Its value is the server's name, which is not confidential.
+/// The label that marks the webhook's secret. Its value is the server's name, which is not confidential.
 pub const WEBHOOK_LABEL: &str = "skep.alert";
-/// Label of the same secret. Its value is the alert state ([`AlertTracker`]).
+/// The label on the webhook's secret that stores the alert state ([`AlertTracker`]).
 pub const SENT_LABEL: &str = "skep.alert.sent";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
     pub url: String,
-    /// Sent in the `Authorization` header.
+    /// The bearer token, which is sent in the `Authorization` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     /// Seconds that an issue must last before an alert is sent.
@@ -62,7 +62,7 @@ pub struct StoredAlerts {
     pub tracker: AlertTracker,
 }
 
-/// Returns `None` if alerts are off.
+/// Reads the webhook and the alert state from the swarm. Returns `None` if alerts are off.
 pub fn stored_alerts(state: &ClusterState) -> Option<StoredAlerts> {
     let secrets = state.secrets.values();
     let ours = secrets.filter(|secret| secret.spec.labels.contains_key(WEBHOOK_LABEL));

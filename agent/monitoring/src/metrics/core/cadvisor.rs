@@ -23,13 +23,13 @@ pub struct Container {
     pub name: String,
     pub image: String,
     pub labels: BTreeMap<String, String>,
-    /// Unix time.
+    /// When the container started, in Unix time.
     pub started_at: i64,
     pub usage: TaskUsageStats,
     pub memory: MemoryUse,
 }
 
-/// cAdvisor shows the host as the container `/`.
+/// Writes the container metrics. As in cAdvisor, the host appears as the container `/`.
 pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostStats) {
     let nics = &host.interfaces;
     let disks = &host.disks;
@@ -117,7 +117,8 @@ pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostS
     for (labels, container) in &labeled {
         started.add(&borrowed(labels), container.started_at);
     }
-    // Dashboards count these series. cAdvisor also reports 0, unless it is configured to count threads.
+    // The value is always 0, because dashboards only count these series. cAdvisor also reports 0, unless it
+    // is configured to count threads.
     let mut states = text.gauge("container_tasks_state", "Not counted.");
     for (labels, _) in &labeled {
         let mut labels = borrowed(labels);
@@ -133,7 +134,8 @@ fn borrowed<'a>(labels: &'a [(String, &str)]) -> Vec<Label<'a>> {
         .collect()
 }
 
-/// `id` has the format of hosts without systemd, because many dashboards match `/docker/.*`.
+/// Returns a container's cAdvisor labels. The label `id` has the format that cAdvisor uses on hosts without
+/// systemd, because many dashboards match `/docker/.*`.
 fn labels(container: &Container) -> OwnedLabels<'_> {
     let mut labels: BTreeMap<String, &str> = BTreeMap::new();
     for (name, value) in &container.labels {
@@ -157,7 +159,8 @@ pub fn node(text: &mut TextEncoder, id: &str, hostname: &str) {
     text.gauge("node_meta", "Names of the node.").add(&labels, 1);
 }
 
-/// Only one manager may write these metrics, because the dashboards sum them.
+/// Writes the service metrics of swarm-scheduler-exporter. Only one manager may write them, because
+/// dashboards sum them.
 pub fn services(text: &mut TextEncoder, state: &ClusterState) {
     let services = overview::services(state);
     let mut desired = text.gauge(

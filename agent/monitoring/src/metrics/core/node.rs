@@ -18,9 +18,9 @@ pub struct Validity {
 /// The agent's own resource usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ProcessStats {
-    /// Seconds.
+    /// CPU time, in seconds.
     pub cpu: f64,
-    /// Bytes.
+    /// Memory usage, in bytes.
     pub memory: u64,
     pub open_files: u64,
 }

@@ -12,7 +12,7 @@ use crate::stats::core::DiskStats;
 /// The host's raw statistics.
 #[derive(Clone, Debug, Default)]
 pub struct HostStats {
-    /// `stat`, `memory` and `load` hold the contents of `/proc/stat`, `/proc/meminfo` and `/proc/loadavg`.
+    /// The contents of `/proc/stat`. The next two fields hold those of `/proc/meminfo` and `/proc/loadavg`.
     pub stat: String,
     pub memory: String,
     pub load: String,
@@ -20,7 +20,7 @@ pub struct HostStats {
     pub interfaces: BTreeMap<String, InterfaceUsageStats>,
     /// The total size and the free space of the root file system, in bytes.
     pub root: Option<(u64, u64)>,
-    /// Unix time.
+    /// The current Unix time.
     pub now: i64,
 }
 

@@ -25,7 +25,7 @@ pub struct ManagerMetrics {
     pub is_leader: bool,
     /// This manager is the leader, or is in contact with it.
     pub has_leader: bool,
-    /// This manager had a leader recently. The grace period covers elections.
+    /// Whether this manager has a leader, or lost it so recently that an election may still be running.
     pub is_current: bool,
     pub log: LogStats,
 }
@@ -42,7 +42,7 @@ impl ManagerMetrics {
 #[derive(Debug, Default)]
 pub struct TaskFailures {
     seen: BTreeSet<String>,
-    /// By service id.
+    /// The number of failed tasks, by service id.
     counts: BTreeMap<String, u64>,
     is_initialized: bool,
 }

@@ -21,9 +21,9 @@ pub struct ServiceUsage {
 
 #[derive(Debug, Default)]
 pub struct Usage {
-    /// By task id.
+    /// The latest measurement of each task, by task id.
     last: BTreeMap<String, TaskUsageStats>,
-    /// By service name. Has only the services with a task on this node.
+    /// The usage totals, by service name. Has only the services with a task on this node.
     pub services: BTreeMap<String, ServiceUsage>,
     is_initialized: bool,
 }

@@ -66,8 +66,8 @@ impl ConnectivityFault {
         }
     }
 
-    /// Returns the destination node if the lost packets are sent by the node `self_index`. The destination
-    /// reports such a fault itself.
+    /// If this node (`self_index`) sends the lost packets, returns their destination node. That node reports
+    /// the fault itself.
     pub fn receiver(&self, self_index: u32) -> Option<u32> {
         match self {
             Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel && *from == self_index => Some(*to),
@@ -199,7 +199,8 @@ impl FaultFormatter<'_> {
     /// Returns the remedy text that tells the user to open a port on the nodes `to` for traffic from the
     /// nodes `from`.
     fn open_port_remedy(&self, port: &str, protocol: &str, from: &[u32], to: &[u32]) -> String {
-        // Only UDP uses local addresses: managers are always dialed at their advertised address.
+        // Only UDP traffic goes to the local address of a node behind NAT. Managers are always dialed at
+        // their advertised address.
         let receivers = to
             .iter()
             .map(|node| self.peer(*node).filter(|_| protocol == "udp"));

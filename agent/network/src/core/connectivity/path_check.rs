@@ -19,10 +19,10 @@ const RETEST_INTERVAL: Duration = Duration::from_secs(10);
 /// the other node has time to start its own test. If that node's requests arrive here, only the outgoing
 /// direction is broken.
 const EXTRA_REQUESTS: u32 = 18;
-/// The other node retests a broken path at least this often. So if nothing arrives for this long, the
-/// incoming direction is broken.
+/// The incoming direction counts as broken if nothing arrives for this long. The other node retests a broken
+/// path at least this often.
 const INBOUND_TIMEOUT: Duration = Duration::from_secs(20);
-/// If the other node sends the same request this many times, our responses are not reaching it.
+/// If the other node sends the same request this many times, this node's responses are not reaching it.
 const REPEAT_THRESHOLD: u32 = 3;
 
 /// The direction in which a path is broken, as seen from this node.
@@ -60,8 +60,8 @@ pub struct PathCheck {
 }
 
 impl PathCheck {
-    /// Set `is_established` if the other node has been up for a while. Such a node might not be testing the
-    /// path at the same time.
+    /// Creates the check for one path. Set `is_established` if the other node has been up for a while. Such a
+    /// node might not be testing the path at the same time.
     pub fn new(now: Duration, interval: Duration, is_established: bool) -> Self {
         Self {
             due: now,

@@ -10,16 +10,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::port_forwarding::table::{ForwardedPort, ForwardingTable};
 
-/// This host forwards the connection.
+/// The mark bit of a connection that this host forwards.
 pub const MARK_FORWARDED: u32 = 0x8000_0000;
-/// The forwarding host has checked the client, so the rules in `DOCKER-USER` do not apply.
+/// The mark bit of a connection whose client the forwarding host has already checked. The rules in
+/// `DOCKER-USER` do not apply to it.
 pub const MARK_ACCEPTED: u32 = 0x4000_0000;
 /// The mark bits that hold the number of the forwarding host, if that host preserves the client's address.
 /// They are zero if the connection is masqueraded.
 pub const SENDER_MASK: u32 = 0x3f00_0000;
 /// The mark of a connection that this host forwards with its own address as the source.
 pub const MARK_MASQUERADED: u32 = MARK_FORWARDED | MARK_ACCEPTED;
-/// A host's number must fit into the six bits of DSCP.
+/// The largest host number. The number is sent in the DSCP field, which has six bits.
 const MAX_HOST_NUMBER: u32 = 63;
 
 /// The TCP port on which hosts test each other. Docker Swarm needs it open between all hosts. A firewall rule
@@ -29,7 +30,7 @@ pub const TEST_PORT: u16 = 7946;
 /// benchmarks (RFC 2544).
 pub const TEST_CLIENT: Ipv4Addr = Ipv4Addr::new(198, 19, 255, 254);
 
-/// The contents of `passing.json`.
+/// This host's copy of the forwarding table, as stored in `passing.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostTable {
     /// This host's address in `table.hosts`.
@@ -51,7 +52,7 @@ impl HostTable {
         self.numbered().filter(|(_, host)| *host != self.own)
     }
 
-    /// This host's number. `None` if its position in the table exceeds the maximum.
+    /// This host's number, which is its position in the table. `None` if that exceeds [`MAX_HOST_NUMBER`].
     pub fn number(&self) -> Option<u32> {
         let own = self.numbered().find(|(_, host)| *host == self.own);
         own.map(|(number, _)| number)

@@ -13,7 +13,8 @@ use crate::core::address_set::AddressSet;
 use crate::core::port_forwarding::table::{ForwardedPort, Transport};
 use crate::core::problems::Problem;
 
-/// Changes the IPv4 `entries`. Returns a problem for each port that now refuses forwarded connections.
+/// Adapts the data plane's IPv4 `entries` for published ports to the forwarding table. Returns a problem for
+/// each port that now refuses forwarded connections.
 pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
     let mut by_number: BTreeMap<(Protocol, u16), Vec<&ForwardedPort>> = BTreeMap::new();
     for port in &host.table.ports {
@@ -46,7 +47,8 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
         };
         let networks = match ports.iter().find(admits_more) {
             None => allowed.union(&hosts).networks(),
-            // The other hosts check an older allow list, and masquerade the client's address.
+            // Refuse the other hosts. They check an older, wider allow list, and they hide the client's
+            // address.
             Some(port) => {
                 problems.push(Problem::new(
                     format!("port {port} refuses clients of hosts that are still in Docker Swarm, because its allow list is stricter now"),

@@ -25,12 +25,13 @@ use crate::core::links::NAME_PREFIX;
 use crate::core::port_forwarding::table::{ForwardedPort, Transport};
 use crate::core::ports::ranges;
 
-/// The table is in the family `ip`, because Docker Swarm's routing mesh has no IPv6.
+/// The name of the nftables table. It is in the family `ip`, because Docker Swarm's routing mesh has no IPv6.
 pub const TABLE: &str = "skep_passing";
 const MARK_MASK: u32 = MARK_FORWARDED | MARK_ACCEPTED | SENDER_MASK;
 /// The source ports of masqueraded connections. They lie above the ports that a swarm chooses for services.
 const SOURCE_PORTS: &str = "32768-65535";
-/// The routing table for replies through a host has this number plus the host's number.
+/// The base for routing table numbers. Replies through a host use the table with this number plus the host's
+/// number.
 const ROUTING_TABLE_BASE: u32 = 29_440;
 /// The priority and protocol number of Skep's routing rules. The priority puts them before the rules of most
 /// other programs. No other program is known to use this protocol number.
@@ -164,7 +165,7 @@ fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: 
         "ports",
         [format!("ip daddr {RESOLVER} return")].into_iter().chain(ports),
     );
-    // Test sockets carry the mark that their connection should get.
+    // The sockets of connection tests carry the mark that their connection should get.
     let marks = [MARK_MASQUERADED].into_iter().chain(host.transparent_mark());
     let tests = marks.map(|mark| format!("meta mark {mark:#x} ct mark set meta mark"));
     let rules = tests.chain(["fib daddr type local goto skep_ports".to_string()]);
@@ -244,8 +245,8 @@ fn inbound_chains(host: &HostTable) -> String {
     .concat()
 }
 
-/// Sets the source address, TTL and DSCP of forwarded connections. A preserved client address is translated
-/// to itself, so that no later rule masquerades it.
+/// Returns the chains that set the source address, TTL and DSCP of forwarded connections. A client address
+/// that must be preserved is SNATed to itself, so that no later rule masquerades it.
 fn snat_chains(host: &HostTable, interfaces: &[Interface]) -> String {
     let has = |mark: u32| format!("ct mark & {MARK_MASK:#x} == {mark:#x}");
     let mut addresses = interfaces.iter().flat_map(|interface| &interface.addresses);
@@ -270,9 +271,9 @@ fn snat_chains(host: &HostTable, interfaces: &[Interface]) -> String {
         + &base_chain("signs", "filter hook postrouting priority srcnat + 10", tags)
 }
 
-/// Lets this host's processes reach forwarded ports on 127.0.0.1. The kernel routes no loopback address to or
-/// from other hosts, unless `route_localnet` opens all local ports to the network. So packets carry the
-/// host's address while they are routed.
+/// Returns the chains that let this host's processes reach forwarded ports on 127.0.0.1. These packets carry
+/// the host's address while they are routed, because the kernel does not route loopback addresses to or from
+/// other hosts. The alternative, `route_localnet`, would open all local ports to the network.
 fn loopback_chains(local_address: Ipv4Addr, forwards: &[&PortForward<'_>]) -> String {
     const LOOPBACK: &str = "127.0.0.0/8";
     let is_sent = format!("ct mark & {MARK_FORWARDED:#x} != 0");

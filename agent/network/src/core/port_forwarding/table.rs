@@ -50,8 +50,8 @@ pub struct ForwardedPort {
     /// list.
     #[serde(with = "networks")]
     pub allowed: Vec<IpNet>,
-    /// Whether the task must see the client's address. Such a port is not forwarded where the address would
-    /// be lost.
+    /// Whether the task must see the client's address. If so, the port is forwarded only to hosts that can
+    /// receive that address.
     pub needs_address: bool,
 }
 

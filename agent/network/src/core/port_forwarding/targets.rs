@@ -19,7 +19,7 @@ pub struct ConnectTest {
     pub is_spoofed: bool,
 }
 
-/// Better results compare as greater.
+/// The result of a connection test. Better results compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectResult {
     TimedOut,
@@ -87,7 +87,8 @@ impl TargetHealth {
                     .map_or(ConnectResult::TimedOut, |(result, _)| *result)
             };
             let [service_result, host_result] = tests_for(host, port, target).map(result);
-            // Docker Swarm itself may accept on the test port, which says nothing about the service.
+            // An accepted connection on the host's test port ranks only as `Refused`. Docker Swarm itself may
+            // listen there, which says nothing about the service.
             service_result.max(host_result.min(ConnectResult::Refused))
         };
         let is_eligible = |target: &Ipv4Addr| {

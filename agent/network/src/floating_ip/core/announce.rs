@@ -16,7 +16,8 @@ const ARP_HEADER_PREFIX: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 
-/// A takeover is announced at once, and repeated for receivers that missed it or were not ready.
+/// The times of the first announcements after a takeover. The first is sent at once. The others are for
+/// receivers that missed it or were not ready.
 const INITIAL_SCHEDULE: [Duration; 5] = [
     Duration::ZERO,
     Duration::from_millis(20),

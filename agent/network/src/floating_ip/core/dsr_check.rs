@@ -16,7 +16,8 @@ use skep_model::Dsr;
 
 /// Interval between two test datagrams to a node.
 pub const SEND_INTERVAL: Duration = Duration::from_secs(5);
-/// Long enough that several datagrams must be lost before the network counts as dropping them.
+/// How long a node's test datagrams must be missing before the network counts as dropping them. This time
+/// spans several datagrams.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(22);
 const MAGIC: u32 = u32::from_be_bytes(FOREIGN_MAGIC);
 const IP_HEADER_LEN: usize = 20;
@@ -28,7 +29,7 @@ const _: () = assert!(PACKET_LEN == FOREIGN_LENGTH);
 const UDP_PROTOCOL: u8 = 17;
 const TTL: u8 = 64;
 
-/// Builds a test datagram on the probe port. `source` is not this node's address.
+/// Builds a test datagram for the UDP port of the liveness probes. `source` is the spoofed source address.
 pub fn build_packet(
     key: &hmac::Key,
     (sender, source): (u32, Ipv4Addr),

@@ -48,7 +48,8 @@ pub fn status_rows(
     rows
 }
 
-/// The provider's status, as the active node reported it. `None` if no owner has an ingress hook.
+/// Returns the address's status at the cloud provider, as the active node reported it. Returns `None` if no
+/// node that may hold the address has an `--ingress-hook`.
 fn provider(assignment: &FloatingIpAssignment, active_node: u32) -> Option<ProviderInfo> {
     if assignment.provider.is_empty() {
         return None;

@@ -30,7 +30,7 @@ pub struct Sources {
     pub lease_statuses: watch::Receiver<Arc<BTreeMap<u32, LeaseStatus>>>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
-    /// Error messages from the sink.
+    /// Error messages from `probe_sink.rs`, which this task logs.
     pub errors: mpsc::Receiver<String>,
 }
 
@@ -73,7 +73,8 @@ struct Worker {
     sources: Sources,
     liveness: Liveness,
     interfaces: Interfaces,
-    /// All placements at the last refresh. The kernel's map may still have entries for their addresses.
+    /// The interface of each floating IP, as of the last refresh. The kernel's map may still have entries for
+    /// these addresses.
     placements: Placements,
     /// Indexes of the leases that this node held at the last refresh.
     own_leases: BTreeSet<u32>,

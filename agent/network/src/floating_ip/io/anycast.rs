@@ -13,7 +13,8 @@ use crate::core::constants::ROUTE_PROTOCOL;
 use crate::io::links::parse::read_subnet;
 use crate::io::links::{LinkError, netlink_error};
 
-/// Users write this number into the configuration of their BGP daemon.
+/// The number of the routing table with the anycast routes. Users write this number into the configuration of
+/// their BGP daemon.
 const ROUTE_TABLE: u32 = 7946;
 const LOOPBACK: u32 = 1;
 
@@ -84,7 +85,8 @@ pub async fn remove() -> Result<(), LinkError> {
     AnycastRoutes::open()?.sync(&BTreeSet::new()).await
 }
 
-/// A blackhole route has no next hop, so BGP advertises the node itself.
+/// Builds the host route for `address`. It is a blackhole route without a next hop, so that BGP advertises
+/// this node as the next hop.
 fn route(address: Ipv4Addr) -> RouteMessage {
     RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(address, 32)

@@ -136,8 +136,8 @@ fn peers(assignments: &Assignments) -> impl Iterator<Item = (u32, Ipv4Addr)> {
         })
 }
 
-/// Picks a third node's address as the source. A two-node swarm has none, so the caller uses the receiver's
-/// address.
+/// Picks the source address to spoof: that of a node other than the sender and the receiver. Returns `None`
+/// in a two-node swarm. The caller then uses the receiver's address.
 fn spoofed_source(assignments: &Assignments, self_index: u32, to: u32) -> Option<Ipv4Addr> {
     let mut others = peers(assignments).filter(|&(node, _)| node != self_index && node != to);
     others.next().map(|(_, address)| address)

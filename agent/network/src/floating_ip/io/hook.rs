@@ -48,7 +48,7 @@ pub trait Provider: Send + Sync {
     async fn assign(&self, address: IpAddr) -> Result<(), HookError>;
 }
 
-/// The path of a hook.
+/// A [`Provider`] that runs the `--ingress-hook` program at this path.
 pub struct Hook(pub PathBuf);
 
 #[async_trait]

@@ -37,7 +37,7 @@ pub struct NodeSink {
     pub errors: mpsc::Sender<String>,
     /// The announcement progress of each address that is active on this node, by lease index.
     pub announced: BTreeMap<u32, AnnounceProgress>,
-    /// The leases of this node, for `provider.rs`.
+    /// Publishes this node's floating IP leases to `provider.rs`.
     pub leases: watch::Sender<Leases>,
     /// Nodes whose kernel no longer forwards packets.
     pub dead: BTreeSet<u32>,
@@ -104,7 +104,7 @@ impl Sink for NodeSink {
             .entry(index)
             .or_insert(AnnounceProgress { since: now, count: 0 });
         let previous_count = progress.count;
-        // One announcement covers all that are due by now.
+        // If several announcements are due, only one is sent.
         while announcement_delay(progress.count).is_some_and(|after| progress.since + after <= now) {
             progress.count += 1;
         }
@@ -151,8 +151,8 @@ impl NodeSink {
                     expires,
                 },
             );
-            // Readers are woken only if the old lease was missing or had expired, because they wait only in
-            // those cases.
+            // Receivers of the channel wait only while the lease is missing or expired, so they are woken
+            // only in those cases.
             old.is_none_or(|old| old.expires <= Instant::now())
         });
     }

@@ -18,10 +18,11 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::floating_ip::io::hook::{HookError, Location, Provider};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-/// Delays between the checks after an accepted request, in seconds. The request counts as failed after the
-/// last check.
+/// The delays, in seconds, between the checks that an address has moved after the provider accepted the
+/// request. If the last check fails, the request counts as failed.
 const VERIFY_DELAYS_S: [u64; 5] = [0, 1, 2, 3, 4];
-/// A request of the previous active node may still take effect during this time after a move.
+/// How long an address is checked more often after a move. During this time, a request of the previous active
+/// node may still take effect.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval between routine checks. It is long because the user's other tools share the provider's rate
@@ -34,7 +35,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug)]
 pub struct Lease {
     pub address: IpAddr,
-    /// Distinguishes a new lease from a renewed one.
+    /// When the lease was acquired. This distinguishes a new lease from a renewed one.
     pub acquired: Instant,
     pub expires: Instant,
 }
@@ -65,8 +66,8 @@ struct ReconcilerHandle {
     _task: AbortOnDropHandle<()>,
 }
 
-/// Runs a task for each lease, so that a slow call delays no other address. The end of a lease cancels its
-/// call.
+/// Spawns one async task for each lease, so that a slow call to the provider delays no other address. When a
+/// lease ends, its task and any call in flight are cancelled.
 pub async fn run(provider: Arc<dyn Provider>, mut leases: watch::Receiver<Leases>, outputs: Outputs) {
     let mut running: BTreeMap<u32, ReconcilerHandle> = BTreeMap::new();
     let (reports, mut reported) = mpsc::channel(1);
@@ -166,7 +167,7 @@ impl Reconciler {
         }
     }
 
-    /// Returns whether the address had to be moved.
+    /// Makes the provider route the address to this node. Returns whether the address had to be moved.
     async fn reconcile(&mut self) -> Result<bool, Error> {
         let address = self.lease.address;
         let Location::Elsewhere(location) = self.leased().await.locate(address).await? else {
@@ -188,8 +189,8 @@ impl Reconciler {
         Err(Error::NotMoved)
     }
 
-    /// Returns the provider once the lease is valid. After a pause of the process, a lease may have expired
-    /// without any event.
+    /// Waits until this node's lease is valid, then returns the provider. The expiry time is checked each
+    /// time, because a lease can expire unnoticed while the process is paused.
     async fn leased(&mut self) -> &dyn Provider {
         let index = self.index;
         let is_valid = |leases: &Leases| {

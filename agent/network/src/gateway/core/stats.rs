@@ -25,7 +25,8 @@ pub struct GatewayStats {
     recent: VecDeque<(Duration, BTreeMap<RouterKey, Counts>)>,
 }
 
-/// Both fields are empty for requests that match no router.
+/// Identifies a gateway router by its service and name. Both fields are empty for requests that match no
+/// router.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct RouterKey {
     service: String,
@@ -53,7 +54,8 @@ pub struct Row {
 }
 
 impl GatewayStats {
-    /// Adds increments. `now` is the time since boot, here and in [`GatewayStats::rows`].
+    /// Adds the increments that a gateway process has sent. `now` is the time since boot, as in
+    /// [`GatewayStats::rows`].
     pub fn add(&mut self, now: Duration, counted: Vec<RouterCounts>) {
         self.recent
             .retain(|(start, _)| now.saturating_sub(*start) < WINDOW);

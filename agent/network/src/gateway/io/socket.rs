@@ -22,7 +22,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::gateway::core::stats::GatewayStats;
 
-/// Max number of connected gateway processes. During a handover there are two for each container.
+/// Max number of connected gateway processes. A container has two while a new process takes over from the old
+/// one.
 const MAX_CLIENTS: usize = 16;
 /// A process that does not acknowledge a message within this time is considered hung.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +90,8 @@ async fn serve(
 fn listen(path: &PathBuf) -> io::Result<UnixListener> {
     default_if_not_found(std::fs::remove_file(path))?;
     let listener = UnixListener::bind(path)?;
-    // The gateway does not run as root. The parent directory keeps other users out.
+    // The socket is world-writable, because the gateway does not run as root. The parent directory keeps
+    // other users out.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;
     Ok(listener)
 }

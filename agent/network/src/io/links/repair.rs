@@ -19,7 +19,7 @@ use crate::core::links::{ENDPOINT_GROUP, Route, Snapshot};
 use crate::core::records::{ConnectedEndpoint, mac};
 use crate::io::sysctl;
 
-/// The destinations of the node's own connections to published ports.
+/// The placeholder addresses to which the node's own connections to published ports are redirected.
 const MESH_PREFIXES: [Ipv4Net; 2] = [
     Ipv4Net::new_assert(MESH_ADDRESS, 32),
     Ipv4Net::new_assert(
@@ -54,9 +54,9 @@ impl Links {
         Ok(())
     }
 
-    /// Reconfigures the host ends of veths that differ from what [`Links::create_endpoint_veth`] created.
-    /// Returns the errors. Changes of neighbours and sysctls cause no event and are slow to detect, so only a
-    /// `full` check covers them.
+    /// Repairs the host end of each veth whose settings differ from what [`Links::create_endpoint_veth`] set
+    /// up. Returns the errors. Neighbour entries and sysctls are checked only with `full`, because their
+    /// changes cause no event and reading them is slow.
     pub async fn repair_endpoints(
         &self,
         snapshot: &Snapshot,

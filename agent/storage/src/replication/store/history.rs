@@ -32,8 +32,8 @@ impl<'a> History<'a> {
         Self { layout, oldest: None }
     }
 
-    /// The disk space that [`Self::add`] needs for the undo journal. It saves no holes, and nothing beyond a
-    /// file's old size.
+    /// Returns the disk space that [`Self::add`] needs for the undo journal. The journal stores no holes, and
+    /// nothing beyond a file's old size.
     pub fn undo_bytes(&self, old: &Index, overwritten: &BTreeMap<Id, Vec<Range<u64>>>) -> Result<u64, Error> {
         let mut bytes = 0;
         for (id, ranges) in overwritten {
@@ -50,8 +50,8 @@ impl<'a> History<'a> {
         Ok(bytes)
     }
 
-    /// Saves the undo information from `new` back to the head's state, whose files must still be unchanged.
-    /// Returns the disk space that this takes.
+    /// Saves what is needed to go back from the index `new` to the last committed state. The files of that
+    /// state must still be unchanged. Returns the disk space that this takes.
     pub fn add(
         &self,
         head: &Head,
@@ -95,7 +95,8 @@ impl<'a> History<'a> {
                 None => self.layout.history_entry(head.oldest)?.ended_secs,
             };
             self.oldest = Some((head.oldest, ended_secs));
-            // History is dropped early, so that it never makes the disk count as nearly full.
+            // Drop history already at twice `keep_free`, so that the history never makes the disk count as
+            // nearly full.
             let is_low_on_space = disk_space_of(files)?.available(options.keep_free.saturating_mul(2)) == 0;
             if !is_low_on_space && now_secs() < ended_secs.saturating_add(options.history.as_secs()) {
                 break;
@@ -105,7 +106,8 @@ impl<'a> History<'a> {
         Ok(())
     }
 
-    /// Lowers all times after `max` to `max`, so that the states stay in order. The caller writes the head.
+    /// Caps the times of all states at `max`, so that the states stay in order. The caller must write `head`
+    /// to disk.
     pub fn clamp_times(&self, head: &mut Head, max: i64) -> Result<(), Error> {
         for number in (head.oldest..head.number).rev() {
             let entry = self.layout.history_entry(number)?;
@@ -137,8 +139,8 @@ impl<'a> History<'a> {
             true => self.layout.history_entry(head.oldest)?.at,
             false => head.status.changed_at,
         };
-        // Write the head first, so that it never refers to a state whose files are gone. If the disk is
-        // completely full, the undo journal must be removed first to make space.
+        // Write the file `head` first, so that it never refers to a state whose files are gone. If the disk
+        // is completely full, the undo journal must be removed first to make space.
         let undo = self.layout.numbered("undo", number);
         match self.layout.write_head(head) {
             Err(Error::DiskFull { .. }) => remove(&undo).and_then(|()| self.layout.write_head(head))?,

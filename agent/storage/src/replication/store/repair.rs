@@ -18,7 +18,7 @@ use crate::receiver::apply::Target;
 use crate::replication::journal::replay;
 use crate::replication::layout::{Head, Layout, file_error, remove};
 
-/// Replays the redo journal of the head's state, if that has not been done yet. `target` is the `files/`
+/// Replays the redo journal of the newest state, if that has not been done yet. `target` is the `files/`
 /// directory.
 pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) -> Result<(), Error> {
     let path = layout.numbered("redo", head.number);

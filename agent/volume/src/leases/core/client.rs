@@ -1,8 +1,8 @@
 //! The watchdog's side of one lease: decides how long the tasks may keep running.
 //!
-//! A renewal counts from the moment when it was *sent*, and expires well before the failover delay ends. The
-//! witness measures that delay from the moment when the renewal *arrived*. So the tasks are frozen before
-//! that witness may vote, however late packets are.
+//! The watchdog counts a renewal from the moment when it was *sent*, and the renewal expires well before the
+//! failover delay ends. A witness counts that delay from the moment when the renewal *arrived*. So the tasks
+//! are frozen before the witness may vote for a failover, however late packets are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +11,8 @@ use skep_model::LeaseAssignment;
 
 use super::message::{Kind, Message};
 
-/// The tasks freeze this long before a witness may vote, plus 1 % of the failover delay for clock drift.
+/// How long before a witness may vote for a failover the tasks are frozen. Another 1 % of the failover delay
+/// is added for clock drift.
 const FREEZE_MARGIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,13 +27,14 @@ pub enum Verdict {
 pub struct LeaseClient {
     assignment: LeaseAssignment,
     run_id: u64,
-    /// The newest epoch that the witnesses have granted, in this or an earlier run. Until the first grant,
-    /// the tasks run without a lease, and no vote counts.
+    /// The newest epoch (version of the lease's terms) that the witnesses have granted, to this or an earlier
+    /// watchdog process. Until the first grant, the tasks run without a lease, and no vote for a failover
+    /// counts.
     armed: Option<u64>,
     /// For each witness, the send time of the newest renewal that it has granted in this epoch.
     grants: BTreeMap<String, Duration>,
     refusals: BTreeSet<String>,
-    /// The end of the lease from an earlier epoch. It counts only until this epoch is granted.
+    /// When the lease of an earlier epoch expires. This time applies only until the current epoch is granted.
     inherited: Option<Duration>,
 }
 

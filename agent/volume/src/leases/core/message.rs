@@ -15,7 +15,7 @@ const SIGNATURE_LEN: usize = 32;
 pub enum Kind {
     Renew = 0,
     Granted = 1,
-    /// The witness has voted against this epoch.
+    /// The witness has voted for a failover, and will never renew this epoch of the lease.
     Refused = 2,
 }
 

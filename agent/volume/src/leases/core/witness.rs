@@ -1,4 +1,4 @@
-//! A witness's side of all its leases: decides which renewals it grants, and when it votes.
+//! A witness's side of all its leases: decides which renewals it grants, and when it votes for a failover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use super::message::{Kind, Message};
 
 pub struct Witness {
     id: String,
-    /// When each lease was last granted. A witness that has just started must assume that it has just granted
-    /// all of them.
+    /// When each lease was last granted. After a restart, the witness does not know that, so it assumes that
+    /// it has just granted all leases.
     granted_at: BTreeMap<String, Duration>,
-    /// For each lease, the newest epoch that this witness has voted against. The caller must store this
-    /// before reporting a vote to the managers.
+    /// For each lease, the newest epoch in which this witness has voted for a failover. The caller must store
+    /// this before reporting a vote to the managers.
     pub votes: BTreeMap<String, u64>,
 }
 
@@ -45,8 +45,8 @@ impl Witness {
         })
     }
 
-    /// Votes if the managers request it and the lease was not granted for the whole failover delay. Also
-    /// refuses a lease that is lost.
+    /// Votes for a failover if the managers request a vote, and this witness has granted no renewal for the
+    /// whole failover delay. If the managers have marked the lease as lost, votes at once.
     pub fn vote_if_due(&mut self, assignment: &LeaseAssignment, now: Duration) {
         let granted_at = *self.granted_at.entry(assignment.terms.id.clone()).or_insert(now);
         let is_silent =

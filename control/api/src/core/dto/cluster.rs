@@ -35,7 +35,7 @@ impl From<&skep_model::Cluster> for ClusterInfo {
             id: cluster.id.clone(),
             meta: MetaDto::from(&cluster.meta),
             spec: cluster.spec.with_defaults(),
-            // During a rotation the old root is trusted and the new one signs (moby
+            // During a rotation, nodes trust the old root, but the new root signs their certificates (moby
             // daemon/cluster/convert/swarm.go).
             tls_info: tls_info(&cluster.root_ca_cert, root_ca::signing(cluster)),
             root_rotation_in_progress: cluster.root_rotation.is_some(),

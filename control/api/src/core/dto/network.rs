@@ -15,11 +15,11 @@ pub fn driver_name(network: &NetworkAssignment) -> &str {
     }
 }
 
-/// The response of `/networks` (moby api/types/network Inspect). `containers` are those on this node, as the
-/// Engine lists them.
+/// Builds a network's JSON for `/networks` (moby api/types/network Inspect). `containers` is the Engine's
+/// list of the network's containers on this node.
 pub fn inspect(network: &NetworkAssignment, containers: Option<&Value>) -> Value {
     let is_overlay = !network.is_node_local();
-    // A node-local network has its options and subnets on each node, not in the swarm.
+    // The options and subnets of a node-local network are stored on each node, not in the swarm.
     let options = is_overlay.then(|| driver_options(&network.options, network.vni, network.encrypted));
     let configs = if is_overlay { &network.ipam[..] } else { &[] };
     let ipam_options = Some(&network.ipam_options).filter(|options| !options.is_empty());

@@ -23,8 +23,8 @@ pub fn add(state: &ClusterState, network: &Network, verbose: bool, response: &mu
     }
 }
 
-/// Counts the used or reserved addresses of each subnet, and the available ones. Quarantined addresses count
-/// as available.
+/// Counts the used or reserved addresses of each subnet, and the available ones. Recently freed addresses
+/// that are still in quarantine count as available.
 pub fn status(state: &ClusterState, network: &Network) -> Value {
     let mut allocator = AddressAllocator::new(state, Timestamp::MAX);
     let subnets = allocator.usage(network).into_iter().map(|usage| {

@@ -23,8 +23,8 @@ pub struct NodeDto<'a> {
     status: Status,
     #[serde(skip_serializing_if = "Option::is_none")]
     manager_status: Option<ManagerStatus>,
-    /// The role that the host will get. Only set for a node migrated from Docker Swarm whose host can join
-    /// now.
+    /// The role in which the swarm expects this node to join. Only set for a node that was imported from
+    /// Docker Swarm and may join now.
     #[serde(skip_serializing_if = "Option::is_none")]
     awaited_as: Option<&'static str>,
 }
@@ -85,11 +85,11 @@ pub struct ManagerStatus {
 pub struct TlsInfos {
     root_digest: Vec<u8>,
     trusting: Value,
-    /// The info for a node that has not renewed its certificate since a rotation ended, and so still trusts
-    /// other roots too.
+    /// The `TLSInfo` of a node that still trusts an old root, because it has not renewed its certificate
+    /// since a rotation ended.
     outdated: Value,
-    /// The digest of the new root, and the info for nodes whose certificates it has signed. Only set during a
-    /// rotation.
+    /// The digest of the new root, and the `TLSInfo` of nodes whose certificates that root has signed. Only
+    /// set during a rotation.
     rotated: Option<(Vec<u8>, Value)>,
 }
 
@@ -105,7 +105,8 @@ impl TlsInfos {
         }
     }
 
-    /// The node's trusted root and issuer. `node ls` shows the node as ready when both are the swarm's.
+    /// Returns the node's `TLSInfo`: its trusted root and its issuer. `docker node ls` shows the TLS status
+    /// as ready when both match the swarm's.
     fn for_node(&self, node: &skep_model::Node) -> &Value {
         match &self.rotated {
             Some((digest, info)) if *digest == node.issuer_digest => info,

@@ -71,8 +71,8 @@ pub struct UpdateStatus {
 
 impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
     fn from(service: &'a skep_model::Service) -> ServiceDto<'a> {
-        // A service without ports or virtual IPs has no endpoint to allocate (swarmkit
-        // manager/allocator/network.go). Swarm shows an empty one, whatever its mode.
+        // Swarm allocates no endpoint for a service without ports or virtual IPs (swarmkit
+        // manager/allocator/network.go). It then shows an empty endpoint, whatever the endpoint mode is.
         let has_vips = is_vip_mode(service.spec.endpoint.as_ref()) && !networks_of(&service.spec).is_empty();
         let allocated = !service.ports.is_empty() || has_vips;
         ServiceDto {
@@ -116,8 +116,8 @@ impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
     }
 }
 
-/// The update status of a scheduled service, which is always "completed". Otherwise the docker CLI would wait
-/// until the service runs or the job is done, that is, until the next run.
+/// Returns the update status of a service with a cron schedule. It is always "completed", because the docker
+/// CLI would otherwise block until the service's next run.
 fn cron_update_status(service: &skep_model::Service, cron: &CronStatus) -> UpdateStatus {
     let since = format_time(service.meta.created_at);
     let runs = cron.running().next().map_or("does not run now", |_| "runs now");

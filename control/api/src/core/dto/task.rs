@@ -72,7 +72,8 @@ struct NetworkAttachment {
     addresses: Vec<String>,
 }
 
-/// Whether the filter `desired-state` accepts this value. `allocated` exists only in the API.
+/// Whether `text` is a valid value for the filter `desired-state`. The API also accepts `allocated`, which is
+/// not a task state in Skep.
 pub fn is_task_state(text: &str) -> bool {
     text == "allocated" || TaskState::VARIANTS.iter().any(|(_, name)| *name == text)
 }

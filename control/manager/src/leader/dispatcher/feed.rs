@@ -17,20 +17,21 @@ use super::{Dispatcher, heartbeat_period};
 use crate::leader::progress::release;
 use crate::rpc::wire::ManagerMessage;
 
-/// The delay before retrying a node that had to wait.
+/// The delay before the next round, if a node is still waiting for its assignments.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// After a round, the feed pauses this long per session, plus [`PAUSE_PER_MESSAGE`] per message. In a large
-/// and busy swarm, this batches changes into fewer messages and leaves the leader time for its other work.
+/// The pause after a round is this long for each session, plus [`PAUSE_PER_MESSAGE`] for each message sent.
+/// In a large and busy swarm, the pause batches changes into fewer messages, and leaves the leader time for
+/// its other work.
 const PAUSE_PER_SESSION: Duration = Duration::from_micros(20);
 const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(150);
-/// A shorter pause is skipped, so a small swarm never waits.
+/// Pauses shorter than this are skipped, so a small swarm never waits.
 const MIN_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// A round yields its thread after serving this many nodes. On a busy leader, each yield waits for all other
-/// work that is due.
+/// The number of nodes that a round serves before it yields to other async tasks. Yielding is slow on a busy
+/// leader, because all other ready tasks run first.
 const NODES_PER_YIELD: usize = 16;
-/// The max number of complete sets in flight. A set lists all nodes, and stays in the leader's memory until
-/// its node has read it.
+/// The max number of complete assignment sets in flight. Each set lists all nodes, and stays in the leader's
+/// memory until its node has read it.
 pub const MAX_COMPLETE_SETS_IN_FLIGHT: usize = 128;
 /// After this time, an unacknowledged complete set no longer counts as in flight, because its node may never
 /// acknowledge it.
@@ -48,13 +49,13 @@ struct Feed {
 
 struct SentAssignments {
     view: View,
-    /// The Raft index in the last message.
+    /// The Raft index in the last message sent to the node.
     index: u64,
-    /// When the complete set was sent.
+    /// When the node's complete assignment set was sent.
     started_at: Instant,
 }
 
-/// A session at the beginning of a round.
+/// A snapshot of one session, taken at the beginning of a round.
 struct Subscriber {
     node_id: String,
     session: u64,
@@ -138,7 +139,7 @@ impl Feed {
                 continue;
             }
             complete_sets += usize::from(sent.is_none());
-            // Always yield after a complete set.
+            // Always yield after sending a complete set of assignments.
             served += if sent.is_none() { NODES_PER_YIELD } else { 1 };
             self.send_changes(dispatcher, subscriber, &mut round);
             if served >= NODES_PER_YIELD {
@@ -147,7 +148,8 @@ impl Feed {
                 tokio::task::yield_now().await;
             }
         }
-        // A node that needed no message has just caught up, although it sends no acknowledgement.
+        // Check again for tasks to release. A node that needed no message is now up to date, but sends no
+        // acknowledgement.
         if !self.catalog.withdrawn().is_empty()
             && self.release(
                 dispatcher
@@ -161,8 +163,8 @@ impl Feed {
         round
     }
 
-    /// Releases the tasks that all nodes have removed from their tables. Returns whether anything has
-    /// changed.
+    /// Allows the stop of each task that all nodes have removed from their network tables (see
+    /// `progress.rs`). Returns whether anything has changed.
     fn release(&mut self, applied_indexes: impl Iterator<Item = u64>) -> bool {
         let withdrawn = self.catalog.withdrawn().iter().map(|(id, at)| (id.clone(), *at));
         let has_changed = release(&mut self.released, withdrawn, applied_indexes);
@@ -242,7 +244,8 @@ impl Dispatcher {
         subscribers.collect()
     }
 
-    /// The digest in the session's first status. Empty if the session has ended.
+    /// Returns the digest of the peers that the node had cached when it opened the session. Empty if the
+    /// session has ended.
     fn peers_digest(&self, subscriber: &Subscriber) -> Vec<u8> {
         let inner = self.inner.lock();
         let session = inner

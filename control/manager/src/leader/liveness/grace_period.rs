@@ -8,14 +8,15 @@ use tokio::time::Instant;
 
 /// The interval between liveness checks.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(200);
-/// A longer gap between two ticks means that this manager is short of CPU time. Heartbeats are then delayed
-/// just as long.
+/// A gap between two ticks that exceeds this is a stall: this manager was short of CPU time. The nodes'
+/// heartbeats were then delayed just as long.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// A longer gap means that this manager did not run, for example because its virtual machine was paused.
+/// A gap between two ticks that exceeds this is a suspension: this manager did not run at all, for example
+/// because its virtual machine was paused.
 const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
 const MAX_STALLS: usize = 256;
-/// A late node gets this much extra time for each other late node. A new leader therefore needs to open only
-/// 20 sessions per second.
+/// The extra time that a late node gets for each other late node. With this value, a new leader has to open
+/// only 20 sessions per second.
 const GRACE_PER_LATE_NODE: Duration = Duration::from_millis(50);
 
 /// Tracks when this manager could not receive heartbeats. Silence during those times says nothing about the
@@ -70,8 +71,8 @@ impl StallTracker {
     }
 }
 
-/// The nodes that are late. If many nodes are late together, the cause is more likely the leader or its
-/// network. They also need time to come back, because the leader opens their sessions one by one.
+/// The nodes whose heartbeats are late. If many are late together, the cause is more likely the leader or its
+/// network. Many nodes also need longer to reconnect, because the leader opens their sessions one by one.
 #[derive(Default)]
 pub struct LateNodes {
     /// By node id: the largest number of other nodes that were late together with that node.
@@ -79,15 +80,15 @@ pub struct LateNodes {
 }
 
 impl LateNodes {
-    /// `late` holds the ids of all nodes that are late now.
+    /// Records which nodes are late now. `late` holds all their ids.
     pub fn update(&mut self, late: &[&String]) {
         let count = u32::try_from(late.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let peak = |id: &String| self.others.get(id).map_or(count, |before| count.max(*before));
         self.others = late.iter().map(|id| (id.to_string(), peak(id))).collect();
     }
 
-    /// The node's extra time. It does not shrink when other nodes come back, so the last node gets as much as
-    /// the first.
+    /// Returns the extra time that the node gets for its heartbeat. It does not shrink when other nodes come
+    /// back, so the last node gets as much as the first.
     pub fn grace(&self, node_id: &str) -> Duration {
         GRACE_PER_LATE_NODE * self.others.get(node_id).copied().unwrap_or(0)
     }

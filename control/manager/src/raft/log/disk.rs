@@ -22,7 +22,8 @@ pub const RECOVERY_HINT: &str = "Nothing was changed. Put it back from a backup;
 pub(super) const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 pub(super) const LOG_NAME: &str = "log";
-/// Keys in `meta`. They are also the table names to which those records' encryption is bound.
+/// The keys of the records in the table `meta`. Each key is also the table name that the record's encryption
+/// authenticates.
 pub(super) const VOTE: &str = "vote";
 pub(super) const PURGED: &str = "purged";
 pub(super) const COMMITTED: &str = "committed";
@@ -92,9 +93,11 @@ pub(super) struct Shared {
     pub(super) sealer: Arc<Sealer>,
     /// Entries that were handed to the writer and are not on disk yet.
     pub(super) pending: RwLock<BTreeMap<u64, LogEntry>>,
-    /// The commit index, written with the next transaction. Losing it only delays apply after a restart.
+    /// The commit index, which is written with the next transaction. If a crash loses it, entries are merely
+    /// applied later after the restart.
     pub(super) committed: Mutex<Option<LogId>>,
-    /// The last appended entry, on disk or not. A truncated entry counts until another replaces it.
+    /// The id of the last appended entry, whether or not it is on disk. After a truncation, it stays until
+    /// another entry is appended.
     pub(super) tip: Mutex<Option<LogId>>,
     pub(super) sizes: Mutex<Sizes>,
     /// Stops the manager when a write fails.
@@ -146,7 +149,8 @@ impl Shared {
     pub(super) fn record_purge(&self, upto: LogId) {
         self.sizes.lock().purge(upto.index);
         let mut tip = self.tip.lock();
-        // A tip with a higher term but a lower index is a former leader's entry, which the purge removes.
+        // Compare the indexes first. The last entry may have a higher term than `upto` but a lower index. It
+        // is then from a former leader, and the purge removes it.
         *tip = tip.filter(|tip| tip.index > upto.index).max(Some(upto));
     }
 
@@ -253,8 +257,8 @@ impl Shared {
             .transpose()
     }
 
-    /// Reads stored entries. Stops before the first one that exceeds `limit` bytes, without decrypting it.
-    /// Blocking.
+    /// Reads entries from the disk, up to a total of `limit` bytes. The first entry that does not fit is not
+    /// decrypted. Blocking.
     pub(super) fn read_stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         let log = self.log()?;
         let rows = log.range::<u64>(bounds).map_err(database_error("read entries"))?;

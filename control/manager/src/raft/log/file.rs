@@ -53,7 +53,7 @@ fn open_database(path: &Path) -> Result<Database, LogError> {
     builder.create(path).map_err(failed)
 }
 
-/// Puts a simulated disk under redb.
+/// For tests: a redb backend on the simulated disk.
 #[cfg(test)]
 mod simulated {
     use std::io::{self, ErrorKind};

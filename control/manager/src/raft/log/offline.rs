@@ -13,11 +13,11 @@ use crate::raft::record::*;
 use crate::raft::types::*;
 
 impl LogStore {
-    /// Purges a log that ends before the snapshot. A crash while a snapshot from the leader is installed
-    /// leaves such a log. Blocking.
+    /// Purges the whole log if it ends before the snapshot. That happens after a crash during the
+    /// installation of a snapshot from the leader. Blocking.
     ///
-    /// openraft does this too, but compares terms first. It would keep the shorter log of a former leader,
-    /// and append after a gap.
+    /// openraft has the same check, but compares terms before indexes. So it would keep the shorter log of a
+    /// former leader, and the next append would leave a gap.
     pub fn catch_up_with(&self, snapshot_end: LogId) -> Result<(), LogError> {
         if self
             .shared

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-/// Bytes by index.
+/// The size of each log entry in bytes, by index.
 #[derive(Default)]
 pub(super) struct Sizes(BTreeMap<u64, u64>);
 
@@ -27,8 +27,8 @@ impl Sizes {
         self.0.range(index..).map(|(_, bytes)| bytes).sum()
     }
 
-    /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they
-    /// already fit.
+    /// Returns the index up to which to purge, so that the remaining entries up to `end` take at most `limit`
+    /// bytes. Returns `None` if they already fit.
     pub(super) fn excess(&self, end: u64, limit: u64) -> Option<u64> {
         let mut total = 0;
         let mut newest_first = self.0.range(..=end).rev();

@@ -44,8 +44,8 @@ impl WeakLogReader {
             .map_or(0, |shared| shared.sizes.lock().bytes_from(index))
     }
 
-    /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they
-    /// already fit.
+    /// Returns the index up to which to purge, so that the remaining entries up to `end` take at most `limit`
+    /// bytes. Returns `None` if they already fit.
     pub fn excess(&self, end: u64, limit: u64) -> Option<u64> {
         self.0.upgrade()?.sizes.lock().excess(end, limit)
     }

@@ -190,7 +190,7 @@ fn acknowledge(shared: &Shared, batch: Vec<Op>) {
                 callback.log_io_completed(Ok(()));
             }
             Op::Vote { done, .. } | Op::Truncate { done, .. } | Op::Purge { done, .. } => {
-                // The caller stops waiting only if the Raft core was stopped.
+                // The send fails only if the Raft core was stopped.
                 if done.send(()).is_err() {
                     tracing::debug!("nobody waits for a write of the Raft log");
                 }

@@ -20,8 +20,8 @@ use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Kind, call_with_time
 use crate::rpc::gate::LastRead;
 use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
-/// After this much silence, the node asks the other managers. A healthy manager responds to a ping every
-/// second.
+/// How long the leader may be silent before the node asks the other managers about it. A healthy manager
+/// responds to a ping every second.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Delay before the node asks the other managers again.
 const RECHECK_DELAY: Duration = Duration::from_secs(4);
@@ -72,7 +72,7 @@ impl LeaderLookup for RpcLeaderLookup {
             .filter(|(cached_address, _)| cached_address == address);
         let channel = match cached {
             Some((_, channel)) => channel,
-            // A bulk channel sends no pings, so the cached connection costs almost nothing.
+            // Use a bulk channel. It sends no pings, so keeping the connection open costs almost nothing.
             None => self
                 .dialer
                 .with_kind(Kind::Bulk)

@@ -27,7 +27,7 @@ use crate::rpc::wire::{
     JoinRequest, LogChunk, LogRequest, MembershipResponse, RenewRequest, TunnelChunk, TunnelRequest,
 };
 
-/// Same as the time that a manager waits for a new leader.
+/// Timeout of a call. It equals the time that a manager waits for a new leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of one join request of a new manager. It covers finding the leader and waiting for its response.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
@@ -183,8 +183,8 @@ impl NodeClient {
         applied_result(applied.await?).map(|_| ())
     }
 
-    /// Reports this node's status in a lease. The manager takes `node_id` from the certificate. Safe to
-    /// retry.
+    /// Reports this node's status as the holder or a witness of a volume lease. The manager takes `node_id`
+    /// from the certificate. Safe to retry.
     pub async fn report_lease(&self, report: ReportLease) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
             let reply = ControlClient::new(channel).report_lease(request).await?;
@@ -258,8 +258,9 @@ impl NodeClient {
         self.open_stream(&request.address, &request.id, open).await
     }
 
-    /// Opens a connection through a manager to the target node of a move, whose IP address is `target`. If
-    /// the target is a manager, it is tried first, so that the data does not pass through a third node.
+    /// Opens a connection to the target node of a volume move, relayed by a manager. `target` is that node's
+    /// IP address. If the target is itself a manager, it is tried as the relay first, so that the data does
+    /// not pass through a third node.
     pub async fn open_relay(&self, move_id: &str, target: &str) -> Result<ByteStream, ClientError> {
         let mut managers = self.credentials.managers.borrow().addresses.clone();
         managers.shuffle(&mut rand::rng());
@@ -341,9 +342,9 @@ impl NodeClient {
         membership_result(reply.await?)
     }
 
-    /// Asks to become a voter, and repeats the request while the leader reports that this manager is catching
-    /// up. The leader limits that time. `promoted_at` is this manager's address if it was promoted from a
-    /// worker, and empty otherwise.
+    /// Asks the leader to make this manager a voter. Repeats the request while this manager is catching up;
+    /// the leader limits how long that may take. `promoted_at` is this manager's address if it was promoted
+    /// from a worker, and empty otherwise.
     pub(crate) async fn join(&self, promoted_at: &str) -> Result<(), ClientError> {
         loop {
             let manager_address = promoted_at.to_string();

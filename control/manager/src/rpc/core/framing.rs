@@ -1,7 +1,7 @@
 //! Finds the lengths of the messages in a gRPC request body, so that limits apply before a message is
 //! buffered or decoded.
 
-/// Each message begins with a compression flag and a big-endian `u32` length.
+/// The length of a gRPC message header: a compression flag and a big-endian `u32` length.
 const HEADER_LEN: usize = 5;
 
 #[derive(Debug, Default)]

@@ -25,8 +25,8 @@ const PER_TOKEN: RateLimit = RateLimit {
 /// Rate limiter for joins. Each manager counts only the joins that it handles.
 #[derive(Debug, Default)]
 pub struct JoinLimiter {
-    /// For each source, the time at which its joins so far would have completed at the steady rate (as in
-    /// GCRA). All callers with a certificate share the source `None`.
+    /// The rate limiter's state for each client address: the time at which its joins so far would have
+    /// completed at the steady rate (as in GCRA). All callers with a certificate share the key `None`.
     sources: BTreeMap<Option<Source>, Duration>,
     tokens: BTreeMap<String, Duration>,
 }

@@ -14,8 +14,8 @@ pub use skep_common::limiter::Source;
 use skep_common::limiter::{Limits, Table};
 use skep_orchestrator::state::ClusterState;
 
-/// These limits apply twice: once to the addresses of nodes, and once to all other addresses. See also
-/// [`UnauthenticatedConns::reserve_for_nodes`].
+/// The limits for unauthenticated connections. Connections from the addresses of nodes and those from all
+/// other addresses are counted separately. See also [`UnauthenticatedConns::reserve_for_nodes`].
 const LIMITS: Limits = Limits {
     max_total: 256,
     max_per_client: 64,
@@ -62,15 +62,15 @@ impl<T> UnauthenticatedConns<T> {
     pub fn reserve_for_nodes(&mut self, nodes: usize) {
         self.from_nodes.set_limits(Limits {
             max_total: LIMITS.max_total.max(nodes),
-            // All nodes may be behind one router.
+            // Raise the limit per address too, because all nodes may be behind one NAT router.
             max_per_client: LIMITS.max_per_client.max(nodes),
             ..LIMITS
         });
     }
 
-    /// Adds a new connection. Returns its id, and the connection to evict, if any. If all other connections
-    /// are pinned, the new connection itself is evicted. `is_node` says whether a node of the swarm has this
-    /// address.
+    /// Adds a new connection. Returns its id, and the connection to evict, if any. If [`Self::pin`] protects
+    /// all other connections, the new connection itself is evicted. `is_node` says whether a node of the
+    /// swarm has this address.
     pub fn insert(&mut self, source: Source, is_node: bool, connection: T) -> (ConnectionId, Option<T>) {
         // With no grace period, the time does not matter: only the order of the connections counts.
         let (slot, closed) = self.table(is_node).insert(source, Duration::ZERO, connection);

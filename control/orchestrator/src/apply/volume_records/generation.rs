@@ -1,4 +1,5 @@
-//! Creates volume records, starts new generations, and relocates volumes to other nodes.
+//! Creates volume records, relocates volumes to other nodes, and starts new generations. A generation is one
+//! version of a volume's data.
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use crate::volume::moves::VolumeUsers;
 use crate::volume_data::local;
 use crate::volume_data::records::lookup;
 
-/// The max number of users of one volume. A job may have many more slots; its task history keeps those slots
-/// on their node.
+/// The max number of slots in a volume's `users`. A job may have many more slots. The remaining slots stay on
+/// their node through their task history.
 const MAX_USERS: usize = 256;
 
 pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut VolumeRecord)) {
@@ -25,8 +26,8 @@ pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut Volum
 /// Creates the record of a volume that adopts whatever data the node has under that name. Returns the
 /// record's id.
 pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &str) -> String {
-    // Only managers know the key, so a worker cannot guess an id to claim a volume that was never assigned to
-    // it.
+    // Derive the id from a key that only managers know. A worker then cannot guess the id to claim a volume
+    // that was never assigned to it.
     let key = state.cluster.as_ref().map(|cluster| &cluster.commit_proof_key);
     let hash = digest(&format!("{key:?}/{}/{node_id}/{name}", at.index));
     let id = object_id(std::array::from_fn(|i| hash[i]));
@@ -69,7 +70,7 @@ pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &str,
     }
 }
 
-/// Adds the user to this volume, and removes it from all other volumes of the same name.
+/// Records that the slot `user` uses this volume, and no other volume of the same name.
 pub fn add_user(state: &mut ClusterState, id: &str, user: &str) {
     let Some(record) = state
         .volumes
@@ -90,7 +91,7 @@ pub fn add_user(state: &mut ClusterState, id: &str, user: &str) {
     update(state, id, |record| record.users = users);
 }
 
-/// Removes the user from its volumes of that name.
+/// Records that the slot `user` no longer uses any volume called `name`.
 pub fn remove_user(state: &mut ClusterState, name: &str, user: &str) {
     let existing = local::used_by(state, user).filter(|record| record.name == name);
     for id in existing.map(|record| record.id.clone()).collect::<Vec<_>>() {
@@ -140,8 +141,8 @@ pub fn establish(state: &mut ClusterState, at: ApplyContext, id: &str) {
     }
 }
 
-/// Relocates the volume and its users' tasks to another node. A volume of the same name on that node becomes
-/// lost.
+/// Records that the volume is now on `node_id`, and updates the tasks that use it. If that node already has a
+/// volume of the same name, the existing volume is marked as lost.
 pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &str) {
     let Some(stored) = state.volumes.get(id).filter(|record| record.node_id != node_id) else {
         return;
@@ -181,7 +182,7 @@ pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, no
     }
 }
 
-/// Updates [`Task::volume_node`] in the tasks of the volume's users.
+/// Updates [`Task::volume_node`] in the tasks that use the volume.
 fn update_task_volume_nodes(state: &mut ClusterState, at: ApplyContext, record: &VolumeRecord) {
     let name = std::slice::from_ref(&record.name);
     let tasks = record.users.iter().flat_map(|user| lookup::tasks_of(state, user));

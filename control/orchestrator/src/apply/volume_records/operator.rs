@@ -86,7 +86,8 @@ fn choose_node(
         }
         relocate(state, at, &volume.id, node_id);
         update(state, &volume.id, |record| match is_missing {
-            // Data without a marker is adopted, for example after a manual copy.
+            // The node has reported no data for this volume. Adopt whatever it has without a marker, such as
+            // a manual copy.
             true => start_generation(record, at, VolumeSource::Adopt),
             false => start_generation(record, at, VolumeSource::Existing),
         });
@@ -94,8 +95,8 @@ fn choose_node(
     Ok(Applied::default())
 }
 
-/// Replaces the volumes' data with a backup, or with an empty volume. Their nodes retain the current data
-/// under another name.
+/// Replaces the volumes' data with a backup, or with an empty volume. Their nodes keep the current data under
+/// another name.
 fn replace_data(
     state: &mut ClusterState,
     at: ApplyContext,
@@ -137,7 +138,8 @@ fn replace_data(
     Ok(Applied::default())
 }
 
-/// Whether [`import`] skips the volume, because the swarm already has this volume or a successor.
+/// Whether [`import`] must skip the volume, because the swarm already has this volume or one that replaced
+/// it.
 fn is_taken(state: &ClusterState, record: &VolumeRecord) -> bool {
     state.volumes.contains_key(&record.id) || lookup::successor(state, record).is_some()
 }
@@ -165,7 +167,7 @@ pub fn import(state: &mut ClusterState, at: ApplyContext, c: &ImportVolumes) -> 
         };
         state.volumes.insert(record.id.clone(), Arc::new(record));
     }
-    // Surviving hosts may have newer data than the backups.
+    // Ask the nodes to report their volumes, because surviving hosts may have newer data than the backups.
     if state.volumes.len() > count {
         request_scans(state, at);
     }

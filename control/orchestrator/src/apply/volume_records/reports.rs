@@ -11,8 +11,8 @@ use crate::state::{By, ClusterState};
 use crate::volume_data::records::decision::{is_unavailable, pending_scan};
 use crate::volume_data::records::lookup;
 
-/// Generations come from Raft indexes. A generation above this limit is forged, and incrementing it could
-/// overflow.
+/// The highest plausible generation in a node's report. Generations come from Raft indexes, so a higher value
+/// is forged, and incrementing it could overflow.
 const MAX_GENERATION: u64 = 1 << 62;
 
 /// Stores a node's volume report. Reports may be duplicated or late.
@@ -33,8 +33,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) -> 
     Ok(Applied::default())
 }
 
-/// Replaces the node's replicas. Returns the ids of all volumes that are recorded on the node or reported by
-/// it.
+/// Updates the volumes' `replicas` from the markers that the node has reported. Returns the ids of all
+/// volumes that are recorded on the node or reported by it.
 fn set_replicas(state: &mut ClusterState, node_id: &str, markers: &[VolumeMarker]) -> BTreeSet<String> {
     let recorded = state.volumes.by(By::Node, node_id).map(|record| &record.id);
     let reported = markers.iter().map(|marker| &marker.id);
@@ -70,8 +70,8 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     if (&record.node_id, record.generation) != (&c.node_id, status.generation) {
         return;
     }
-    // An adopted volume is established only once a task runs on it, so a task that cannot start on this node
-    // may still be scheduled elsewhere.
+    // A volume that adopts existing data counts as established only once a task runs on it. Until then, a
+    // task that cannot start on this node may still be scheduled elsewhere.
     let has_arrived = !record.is_established && record.source() != VolumeSource::Adopt;
     if status.state() == VolumeState::InPlace && has_arrived {
         establish(state, at, &status.id);
@@ -93,8 +93,8 @@ fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, stat
     }
 }
 
-/// Promotes a replica to be the volume's data, if no task can have written to the recorded data in the
-/// meantime.
+/// Makes a copy that a node has reported the volume's valid data. Does so only if no task can have written to
+/// the recorded data in the meantime.
 fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -159,7 +159,8 @@ pub fn on_state_restored(state: &mut ClusterState, at: ApplyContext) {
     request_scans(state, at);
 }
 
-/// Requests a report from every node. Tasks on unverified volumes wait for the nodes that are not down.
+/// Asks every node to report its volumes. Tasks on unverified volumes wait until all nodes that are not down
+/// have reported.
 pub fn request_scans(state: &mut ClusterState, at: ApplyContext) {
     if !state.volumes.is_empty() {
         let members = state

@@ -13,7 +13,7 @@ use crate::volume_data::records::decision::{Decision, decide};
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup;
 
-/// Makes the task's slot a user of its volumes, and records their node in the task.
+/// Adds a new task's slot to the `users` of its volumes, and stores the volumes' node in the task.
 pub fn on_created(state: &mut ClusterState, task: &mut Task) {
     if task.preassigned || state.volumes.is_empty() {
         return;
@@ -36,9 +36,9 @@ pub fn on_created(state: &mut ClusterState, task: &mut Task) {
     }
 }
 
-/// Whether a redeployed slot may get a new volume, as in Swarm. This is allowed if the slot's constraints
-/// exclude the old node, or if the slot is an additional replica and the old node accepts no tasks. A volume
-/// that was moved, backed up or replicated is never left behind.
+/// Whether a redeployed slot may leave its old volume behind and get a new one, as in Swarm. This is allowed
+/// if the slot's constraints exclude the old node, or if the slot is an additional replica and the old node
+/// accepts no tasks. A volume that was moved, backed up or replicated is never left behind.
 fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) -> bool {
     let is_available = state.nodes.get(&record.node_id).is_some_and(|node| {
         node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
@@ -90,7 +90,8 @@ pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &str) {
     }
 }
 
-/// Creates a volume. The tasks that already read it on the node become its users.
+/// Creates the record of a volume on the node. The slots of tasks that already read the volume there become
+/// its `users`.
 fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &str) -> String {
     let follows = |task: &Task| {
         let mut mounts = lookup::mounts(state, task).into_iter();
@@ -109,8 +110,8 @@ fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &str, na
     id
 }
 
-/// Relocates a volume that has no data yet to the task's node. If there is nothing to restore, its users
-/// switch to the node's existing volume of that name.
+/// Relocates a volume that has no data yet to the task's node. That node may already have a volume of the
+/// same name. The volume's users then switch to the existing one, unless there is a backup to restore.
 fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &str, task: &Task) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
@@ -137,7 +138,8 @@ fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &str, task: 
     }
 }
 
-/// Applies the planner's step to recover a volume that has disappeared while a task waits for it on its node.
+/// Applies the planner's step that recovers a volume. The volume has disappeared from its node, and a task is
+/// waiting for it there.
 pub fn recover_volume(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let before = state.clone();
     if let Some(record) = before.volumes.get(id) {
@@ -163,8 +165,9 @@ fn recover(state: &mut ClusterState, at: ApplyContext, group: &VolumeGroup) {
     }
 }
 
-/// Establishes the adopted volumes of a task that has started running. Volumes with other sources need the
-/// node's report, because the task may have started on an earlier generation.
+/// Called when a task has started running. Marks its volumes as established if their source is `Adopt`.
+/// Volumes with other sources need the node's report, because the task may have started on an earlier
+/// generation.
 pub fn on_running(state: &mut ClusterState, at: ApplyContext, task: &Task) {
     for mount in lookup::mounts(state, task) {
         let is_new = |record: &&VolumeRecord| {

@@ -111,6 +111,7 @@ fn update_participants<'a>(
 
 /// Whether `task` missed an update because its node was paused. Such a task is replaced as soon as the node
 /// is active again. The replacement ignores the update's pace and does not change the update's status.
+///
 /// Returns false if the slot has a newer, up-to-date task. In that case the node got the update, and `task`
 /// still runs only because the newer task failed.
 fn missed_update(service: &Service, slot: &[&Task], task: &Task, node: &Node) -> bool {

@@ -54,7 +54,8 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
     update.advance(round, slots);
 }
 
-/// Whether an earlier scale-down removed the slot. False for a slot that has only lost its task.
+/// Whether an earlier scale-down removed the slot. False if the slot still exists and merely needs a new
+/// task.
 fn is_removed(slot: &[&Task]) -> bool {
     slot.last()
         .is_some_and(|t| t.desired_state >= TaskState::Remove as i32)

@@ -10,7 +10,8 @@ use crate::volume::moves::VolumeUsers;
 use crate::volume_data::backup_labels::{self, exclusion};
 use crate::volume_data::local;
 
-/// Volumes on one node that are saved at the same point in time, because tasks write to several of them.
+/// A group of volumes on one node that are backed up at the same point in time. Volumes are grouped if one
+/// task writes to several of them.
 #[derive(Default)]
 pub struct ConsistencyGroup<'a> {
     pub volumes: BTreeSet<String>,
@@ -48,7 +49,8 @@ impl<'a> Policy<'a> {
             policy.excluded.extend(all.map(|volume| (volume, reason.clone())));
         }
         for (service, task, mut volumes) in writers {
-            // A volume of clustered software stays excluded even if another task writes to it too.
+            // Clustered software replicates its own data. Its volumes are not backed up, even if another task
+            // writes to them too.
             volumes.retain(|volume| !cluster_volumes.contains_key(volume));
             let writers = vec![(service, task)];
             policy.add(ConsistencyGroup { volumes, writers });

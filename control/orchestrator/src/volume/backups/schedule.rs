@@ -57,7 +57,7 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
     }
     let is_idle = changes.is_empty() && !state.volume_jobs.values().any(|job| job.is_active());
     if is_idle && now >= repository.pruned_at.max(repository.since) + PRUNE_INTERVAL {
-        // Prune on the node with the newest backup, because it is known to reach the repository.
+        // Prune on the node that made the newest backup, because that node is known to reach the repository.
         let is_ready = |id: &str| state.ready_nodes().any(|node| node.id == id);
         let records = state.volumes.values();
         let usable = records.filter(|record| record.backup.is_some() && is_ready(&record.node_id));
@@ -103,8 +103,8 @@ fn cancel_if_overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> O
     })
 }
 
-/// Checks whether the node's data may become the newest backup of these volumes. Returns the reason if it may
-/// not.
+/// Returns the reason why the node's data of these volumes must not be backed up. Returns `None` if the data
+/// is valid, and may become the newest backup.
 pub fn invalid_data_reason(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
     let mut records = names
         .iter()
@@ -151,8 +151,8 @@ pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule
         .collect()
 }
 
-/// Returns when the group's next backup is due. The first backup of a generation is due as soon as a task has
-/// run on the data.
+/// Returns when the group's next backup is due. If a volume's current generation has no backup yet, one is
+/// due as soon as a task has run on the data.
 pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> Option<Timestamp> {
     let repository = state.backup_repository.as_ref()?;
     let schedules = schedules(state, group);

@@ -75,7 +75,8 @@ fn replication_assignment(
                 .first_shared_volume(&replication.from, &replication.volumes)
                 .is_some()
     });
-    // A restore pauses only the source, because the standby node may have to send the data for it.
+    // A restore pauses replication only on the source, because the standby node may have to send the data to
+    // restore.
     let is_paused = is_source && (is_restored || replication.is_forbidden)
         || failover::in_progress(state, &replication.from, &replication.volumes).is_some();
     ReplicationAssignment {

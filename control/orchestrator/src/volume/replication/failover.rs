@@ -1,6 +1,6 @@
 //! Decides whether a standby can take over from a node that is down, and builds the move that does so.
 //! `plan/volume_moves.rs` drives that move, starting at the phase `Sending`. The standby node unpacks its
-//! copy, and the tasks start there. When the source comes back, it retains its newer data.
+//! copy, and the tasks start there. When the source comes back, it keeps its newer data under another name.
 
 use skep_model::*;
 
@@ -161,7 +161,7 @@ pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Resul
     newest.or_else(|reason| results.find_map(Result::ok).ok_or(reason))
 }
 
-/// Returns the undecided failover of one of these volumes away from the node, if any.
+/// Returns the failover in progress that moves one of these volumes away from the node, if any.
 pub fn in_progress<'a>(state: &'a ClusterState, node_id: &str, volumes: &[String]) -> Option<&'a VolumeMove> {
     for_volumes(state, node_id, volumes).find(|volume_move| !volume_move.phase().is_decided())
 }
@@ -180,8 +180,8 @@ pub fn for_volumes<'a>(
     })
 }
 
-/// Returns the names under which source nodes have retained their data after a failover, each with its
-/// failover.
+/// Lists the data that source nodes have kept after failovers. Each item is the name of the kept data, and
+/// its failover.
 pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &VolumeMove)> {
     let all = state
         .volume_moves
@@ -199,7 +199,7 @@ pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &Vo
 /// Checks whether the node may be removed, and returns the reason if not. Removal is refused if the node's
 /// tasks would start elsewhere without their data although a standby copy exists.
 pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Option<String> {
-    // A standby node that is down may only be rebooting.
+    // Count a standby copy even if its node is down, because that node may only be rebooting.
     let replication = needed_standbys(state, node_id).find(|replication| {
         replication.is_complete() && replication.expires_at == 0 && state.nodes.contains_key(&replication.to)
     })?;

@@ -7,7 +7,7 @@ use crate::labels;
 use crate::state::ClusterState;
 use crate::volume_data::backup_labels::{OFF, get};
 
-/// This label's value is `off`, `on`, or the replication interval.
+/// The label that controls replication. Its value is `off`, `on`, or the replication interval.
 pub const REPLICATION: &str = "skep.volume.replication";
 /// This label holds the constraints that a standby node must meet, or [`ALL_NODES`]. On the swarm, it sets
 /// the default.

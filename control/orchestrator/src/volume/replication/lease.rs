@@ -1,15 +1,17 @@
 //! The leader's role in the leases that make automatic failover safe. Chooses the witnesses, and decides when
 //! a standby takes over. The nodes' side is in `agent/volume/src/leases/core/`.
 //!
-//! The node with the data runs its tasks only while half of the lease's *witnesses* renew the lease. Together
-//! with the node itself, they form a majority. Renewal needs no manager. A standby takes over only after more
-//! than half of the witnesses have *voted*. A witness votes once it has received nothing for the whole
-//! failover timeout, and has durably recorded that it will never renew this epoch again. The lease has then
-//! expired permanently.
+//! Each lease has *witnesses*, which are other nodes. The node with the data runs its tasks only while half
+//! of the witnesses renew the lease. Together with the node itself, they form a majority. Renewal needs no
+//! manager.
 //!
-//! Each change of the witnesses or of the timeout begins a new *epoch*. Votes count only after the node has
-//! *armed* that epoch, which means that it has stored the new terms and no longer relies on renewals of an
-//! earlier epoch.
+//! A standby takes over only after more than half of the witnesses have *voted* for a failover. The lease has
+//! then expired permanently. A witness votes once it has received nothing for the whole failover timeout, and
+//! has durably recorded that it will never renew this version of the lease again.
+//!
+//! A version of the lease is called an *epoch*. Each change of the witnesses or of the timeout begins a new
+//! epoch. Votes count only after the node has *armed* that epoch, which means that it has stored the new
+//! terms and no longer relies on renewals of an earlier epoch.
 
 use skep_model::*;
 
@@ -70,8 +72,8 @@ pub fn plan(
         .filter(|lease| !needed.contains(&&lease.terms.id))
     {
         let mut failovers = failover::for_volumes(state, &lease.node_id, &lease.terms.volumes);
-        // Witnesses stop renewing a removed lease, so remove a lease only when its node can be notified. A
-        // lost lease stays until the node has stopped the tasks.
+        // Witnesses stop renewing a removed lease, so remove a lease only when its node can be notified. If a
+        // standby has taken over, the lease stays until the old node has stopped the tasks.
         let can_notify_node = state.is_ready(&lease.node_id)
             && !failovers.any(|volume_move| volume_move.involves(&lease.node_id));
         if can_notify_node || !state.nodes.contains_key(&lease.node_id) {
@@ -80,8 +82,8 @@ pub fn plan(
     }
 }
 
-/// Whether the standby copy was already too old at the last contact with the node. Only a user may decide to
-/// lose that many writes.
+/// Whether an automatic failover would lose too many writes. That is the case if the standby copy was already
+/// too old at the last contact with the lease's node. Only a user may then decide to fail over.
 pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, volume_move: &VolumeMove) -> bool {
     let replication = volume_move
         .recovery_point

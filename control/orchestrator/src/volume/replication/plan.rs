@@ -19,7 +19,8 @@ const RETENTION: Nanos = 24 * 3600 * SECOND;
 /// replication intervals.
 const STALL_TIMEOUT: Nanos = 10 * 60 * SECOND;
 
-/// The maximum number of failed initial copies that are kept per group, each on the node where it failed.
+/// The max number of failed initial copies that are kept for one group of volumes. Each stays on the node
+/// where it failed.
 const MAX_ATTEMPTS: usize = 8;
 
 /// Returns the plan that the leader should propose now, if any. `new_id` generates random object ids.

@@ -12,7 +12,8 @@ use crate::volume::moves::{MoveGroup, VolumeUsers};
 use crate::volume_data::backup_labels::{OFF, get, is_cluster};
 use crate::volume_data::local;
 
-/// The volumes on one node that are replicated together, because tasks mount several of them.
+/// A group of volumes on one node that are replicated together. Volumes are grouped if one task mounts
+/// several of them.
 pub struct ConsistencyGroup<'a> {
     pub node_id: &'a str,
     /// The volume names, sorted.
@@ -32,8 +33,8 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exclusion {
     pub reason: String,
-    /// Whether a label explicitly disables replication. Other reasons may be temporary, or result from
-    /// removing the service that requested replication.
+    /// Whether the volumes are excluded because a label explicitly disables replication. Other exclusions may
+    /// be temporary, or result from removing the service that requested replication.
     pub is_disabled: bool,
 }
 
@@ -98,7 +99,7 @@ impl ConsistencyGroup<'_> {
             .is_some_and(|node| !self.allows(state, node))
     }
 
-    /// Returns the replications of exactly these volumes to allowed nodes.
+    /// Returns the group's replications: those that have exactly its volumes, and an allowed standby node.
     pub fn replications<'s>(&self, state: &'s ClusterState) -> Vec<&'s VolumeReplication> {
         let all = state
             .volume_replications
@@ -126,7 +127,7 @@ impl ConsistencyGroup<'_> {
             .to_string()
     }
 
-    /// Returns the group's lease, ignoring lost leases.
+    /// Returns the group's lease. Ignores a lease whose standby has already taken over.
     pub fn lease<'s>(&self, state: &'s ClusterState) -> Option<&'s VolumeLease> {
         let mut all = state.volume_leases.values().map(|lease| &**lease);
         all.find(|lease| !lease.is_lost && lease.covers(self.node_id, &self.volumes))

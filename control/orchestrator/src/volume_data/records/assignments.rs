@@ -20,7 +20,8 @@ pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
             && !assignments.volumes.contains_key(&record.name)
             && lookup::has_stray_task(state, record, node_id)
         {
-            // The planner is about to replace that task.
+            // The volume has left this node, but a task here still uses it. Block that task until the planner
+            // replaces it.
             assignments.put(VolumeAssignment {
                 expected: record.marker(),
                 source: VolumeSource::Wait as i32,

@@ -10,9 +10,9 @@ use crate::duration::format_age;
 use crate::state::ClusterState;
 use crate::volume_data::local;
 
-/// A version of the volume's data that a user can choose.
+/// A version of the volume's data that a user can pick with `skep volume choose`.
 pub struct Candidate {
-    /// The argument of `skep volume choose`.
+    /// The name that selects this candidate in `skep volume choose`.
     pub name: String,
     pub description: String,
     /// The timestamp of the data, if it is known.
@@ -20,8 +20,8 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// Formats the candidate, with the data's age if `now` is set. Pass `None` for text that is stored: it
-    /// then shows a timestamp, which does not go stale.
+    /// Formats the candidate for users. With `now`, the text shows the data's age. With `None`, it shows a
+    /// timestamp instead. Use `None` for text that is stored, because an age would go stale.
     pub fn describe(&self, now: Option<Timestamp>) -> String {
         let when = match (self.at, now) {
             (Some(at), Some(now)) => format!(", {} old", format_age(now.saturating_sub(at) / SECOND)),

@@ -7,7 +7,8 @@ use super::lookup;
 use crate::state::ClusterState;
 
 pub enum Decision<'a> {
-    /// The tasks may start: the volumes have valid data, or its source is already decided.
+    /// The tasks may start. Each volume has valid data, or it is already decided where its data will come
+    /// from.
     Start,
     /// The data of these volumes is gone, and nothing newer than their recorded backups is known. Each volume
     /// gets a new generation. That generation starts from the volume's backup, or empty if there is no
@@ -19,9 +20,9 @@ pub enum Decision<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Reason<'a> {
-    /// The record is unverified, and the given node has not reported its volumes yet.
+    /// The record may be outdated, and the given node has not reported its volumes yet.
     Unscanned(&'a str),
-    /// The given node has a newer generation.
+    /// The given node has a newer generation of the volume than the record.
     NewerOn(&'a str),
     /// The tasks also need the given volume, which is on another node.
     Split(&'a VolumeRecord),
@@ -29,8 +30,8 @@ pub enum Reason<'a> {
     Unavailable,
     /// The data is unavailable, and its backup is from a different time than the data of the given volume.
     Inconsistent(&'a VolumeRecord),
-    /// The backup would be restored, but every node already uses another volume of that name. Only
-    /// `placement.rs` returns this reason.
+    /// The volume could be restored from its backup, but every node already uses another volume of that name.
+    /// Only `placement.rs` returns this reason.
     NoFreeNode,
 }
 
@@ -80,7 +81,7 @@ pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
             record.source() == VolumeSource::Adopt && found == VolumeState::Mismatch && !is_lost
         }
         (true, _) if is_lost => true,
-        // The node adopts whatever is on its disk if no other data is known.
+        // If no other data of the volume is known, the node uses whatever is on its disk.
         (true, VolumeState::Missing | VolumeState::Unmarked | VolumeState::Unreadable) => {
             !may_adopt(state, record)
         }
@@ -88,8 +89,8 @@ pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether the node may adopt the data on its disk. That requires that no other data of the volume is known,
-/// and that none can appear later.
+/// Whether the node may use whatever is on its disk as the volume's data. That requires that no other data of
+/// the volume is known, and that none can appear later.
 pub fn may_adopt(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.is_established && !may_be_outdated(state, record) && !lookup::is_protected(state, record)
 }
@@ -116,7 +117,8 @@ fn failed_precondition<'a>(group: &VolumeGroup<'a>, record: &'a VolumeRecord) ->
     (is_doubtful || has_newer).then_some(Reason::Unavailable)
 }
 
-/// Finds a volume that would be restored, and another volume whose data would then be from a different time.
+/// Finds two volumes whose data would be from different times after a recovery. The first is a volume that
+/// would be restored from its backup.
 fn inconsistency<'a>(
     group: &VolumeGroup<'a>,
     gone: &[&'a VolumeRecord],

@@ -10,7 +10,7 @@ use crate::{constraint, imported_services, placement};
 /// A host may rejoin up to this long before its old node is marked down, and still count as the same host.
 const REJOIN_TOLERANCE: Nanos = 60 * SECOND;
 
-/// A local volume or labelled directory that a task mounts.
+/// A local volume that a task mounts, or a directory in the label `skep.volume.folders`.
 pub struct LocalMount {
     pub name: String,
     /// Whether the volume belongs to the task's slot, wherever that slot runs. If false, each node has its
@@ -90,8 +90,9 @@ pub fn task_records<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeR
     records
 }
 
-/// Returns the only volume of this name, if the task may use it. Replicas that mount the same name each get
-/// their own volume.
+/// Returns the existing volume called `name` that the task can share. There must be exactly one such volume,
+/// and the task must be allowed to use it. Replicas that mount the same name do not share: each gets its own
+/// volume.
 fn shared_volume<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option<&'a VolumeRecord> {
     let mut records = local::named(state, name).filter(|record| has_history(state, record));
     let record = records.next().filter(|_| records.next().is_none())?;
@@ -103,8 +104,8 @@ fn shared_volume<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option
     (is_allowed && !is_taken && local::exclusive_volumes(state, task).contains(name)).then_some(record)
 }
 
-/// Returns the node's volume of this name, or else the lost volume of an earlier node with the same host
-/// name.
+/// Returns the node's volume called `name`. If there is none, returns a lost volume of that name from an
+/// earlier node with the same host name.
 fn host_volume<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
     let hostname = node_name(state.nodes.get(node_id)?);
     local::record(state, node_id, name).or_else(|| {
@@ -154,8 +155,7 @@ pub fn live_tasks<'a>(state: &'a ClusterState, record: &'a VolumeRecord) -> impl
     local::live_users(state, &record.node_id, std::slice::from_ref(&record.name))
 }
 
-/// Whether a task of one of the volume's users should still run on this node, although the data has moved
-/// away.
+/// Whether the volume has moved away from `node_id`, but a task that uses it is still supposed to run there.
 pub fn has_stray_task(state: &ClusterState, record: &VolumeRecord, node_id: &str) -> bool {
     let mut tasks = local::live_users(state, node_id, std::slice::from_ref(&record.name));
     node_id != record.node_id
@@ -166,8 +166,8 @@ pub fn is_lost(state: &ClusterState, record: &VolumeRecord) -> bool {
     !state.nodes.contains_key(&record.node_id)
 }
 
-/// Whether the volume's users must run on its node. If no task has ever run on the volume, a task that fails
-/// to start is not pinned.
+/// Whether the tasks that use the volume must run on its node. If no task has ever run on the volume, a task
+/// that fails to start may be scheduled elsewhere.
 pub fn is_pinned(state: &ClusterState, record: &VolumeRecord) -> bool {
     let is_in_use = || state.may_run(&record.node_id) && live_tasks(state, record).next().is_some();
     !is_lost(state, record) && (record.has_data() || is_being_replaced(state, record) || is_in_use())
@@ -212,15 +212,15 @@ pub fn is_protected(state: &ClusterState, record: &VolumeRecord) -> bool {
     record.backup.is_some() || record.has_unrecorded_backups || newest_standby(state, record).is_some()
 }
 
-/// Whether the replica is newer than the recorded data. If the recorded generation had no data yet when the
-/// state was saved, a replica of the same generation also counts as newer. The reason is that the generation
-/// may have been placed on any node since then.
+/// Whether the replica is newer than the recorded data. A replica of the same generation also counts as newer
+/// if the record says that this generation has no data yet. The generation may have been placed on any node
+/// after the record was saved.
 pub fn is_newer(record: &VolumeRecord, replica: &VolumeReplica) -> bool {
     replica.marker.generation >= record.generation + u64::from(record.has_data())
 }
 
-/// Returns the newest replica that is ahead of an unverified record. Such a replica comes from history that
-/// the managers have lost.
+/// Returns the newest replica that is newer than the record, if the record is unverified. Such a replica
+/// comes from changes that the managers lost when their state was restored.
 pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
     let replicas = record.replicas.iter();
     replicas
@@ -228,8 +228,8 @@ pub fn newer_replica(record: &VolumeRecord) -> Option<&VolumeReplica> {
         .max_by_key(|replica| replica.marker.generation)
 }
 
-/// Returns the valid data on a host that has rejoined as a new node. A node that joined while the old one was
-/// still up is a clone, and its data is stale.
+/// Returns the volume's valid data on a host that has rejoined the swarm as a new node. A node that joined
+/// while the old node was still up does not count: it is a clone of the host, and its data is stale.
 pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> Option<&'a VolumeReplica> {
     let lost_at = match state.nodes.get(&record.node_id) {
         Some(node) if node.state() == NodeState::Down => node.down_since,

@@ -23,9 +23,9 @@ pub enum Step {
     Mark,
     /// Do nothing yet, because Docker creates the volume together with the container.
     Create,
-    /// Retain the data under another name, and write the marker for an empty directory.
+    /// Keep the existing data under another name, and write the marker for an empty directory.
     Reset,
-    /// Retain the data under another name, restore [`VolumeAssignment::backup`], and write the marker.
+    /// Keep the existing data under another name, restore [`VolumeAssignment::backup`], and write the marker.
     Restore,
     /// The task must wait. The string is the user-facing reason.
     Wait(String),
@@ -53,7 +53,7 @@ pub fn step(assignment: &VolumeAssignment, disk: &DiskState) -> Step {
     }
 }
 
-/// The state that the node reports.
+/// Returns the volume's state, which the node reports to the managers.
 pub fn state(assignment: &VolumeAssignment, disk: &DiskState) -> VolumeState {
     match matching_marker(assignment, disk) {
         _ if disk.is_external => VolumeState::External,

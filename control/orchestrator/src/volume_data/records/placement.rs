@@ -12,8 +12,8 @@ use crate::volume_data::local::{self, NodeExclusion};
 
 #[derive(Default)]
 pub struct DataPlacement<'a> {
-    /// Whether the task has recorded volumes. If so, they determine its node, rather than the history of its
-    /// slot.
+    /// Whether the task's volumes have records. If so, the records determine the task's node. Otherwise the
+    /// history of its slot does.
     pub is_recorded: bool,
     /// The only node that may run the task.
     pub node_id: Option<&'a str>,
@@ -58,7 +58,8 @@ impl<'a> DataPlacement<'a> {
     }
 }
 
-/// Whether a standby is taking over from a removed node. The volume has no node until that is decided.
+/// Whether a standby is taking over the volume from a removed node. The volume has no node until that
+/// failover has succeeded or failed.
 fn is_in_transit(state: &ClusterState, record: &VolumeRecord) -> bool {
     lookup::is_lost(state, record) && lookup::is_being_replaced(state, record)
 }
@@ -79,7 +80,7 @@ pub fn failed_precondition<'a>(group: &VolumeGroup<'a>) -> Option<(&'a VolumeRec
     is_full.then_some((record, Reason::NoFreeNode))
 }
 
-/// Returns the nodes that cannot take the group's unplaced volumes.
+/// Returns the nodes that cannot take those of the group's volumes that have no node yet.
 fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     let state = group.state;
     let mut exclusions = Vec::new();
@@ -143,8 +144,8 @@ fn needs_restore(group: &VolumeGroup, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether `other` belongs only to replicas of the same services as `record`, and these replicas were removed
-/// by scaling down.
+/// Whether the volume `other` is left over from a scale-down. That is the case if only removed replicas used
+/// it, and their services also use `record`.
 fn is_spare(state: &ClusterState, other: &VolumeRecord, record: &VolumeRecord) -> bool {
     let service_id = |user: &String| lookup::slot_of(state, user).map(|(service, _)| &service.id);
     let is_gone = |user: &String| {

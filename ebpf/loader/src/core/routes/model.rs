@@ -12,7 +12,8 @@ use skep_ebpf_programs::mesh::{self, Action, Health, Node, Packet, State};
 use super::*;
 use crate::core::history;
 
-/// Nodes apply changes in this many independent groups, so that 1,000 nodes do not need 1,000 lists.
+/// The number of groups of nodes. The nodes of a group share one task list and apply changes together, so
+/// that 1,000 nodes do not need 1,000 lists.
 pub const GROUPS: u32 = 8;
 
 #[derive(Clone, Default)]
@@ -24,15 +25,16 @@ struct Table {
 
 pub struct Swarm {
     pub now: Duration,
-    /// The managers' state, by task hash.
+    /// The service's tasks as the managers know them, by task hash.
     pub tasks: BTreeMap<u64, TaskValue>,
     pub by_client: bool,
     pub marks: BTreeMap<u32, u32>,
     tables: Vec<Table>,
-    /// The task of each flow, and the routes, by node.
+    /// The task of each flow, keyed by the node that has the flow and by the flow's key.
     flows: BTreeMap<(u32, RouteKey), TaskValue>,
     pub routes: BTreeMap<(u32, RouteKey), RouteValue>,
-    /// Flows that were opened on a node outside of their entry node's row, since the swarm last converged.
+    /// The flows whose task's node was not in their entry node's row when they were opened. Only flows since
+    /// the swarm last converged are listed.
     pub delegated: BTreeSet<RouteKey>,
 }
 
@@ -185,7 +187,7 @@ impl Swarm {
     }
 }
 
-/// One packet on one node.
+/// The model as the program sees it while it handles one packet on one node.
 struct View<'a> {
     swarm: &'a mut Swarm,
     node: u32,

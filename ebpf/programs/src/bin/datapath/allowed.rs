@@ -33,7 +33,8 @@ pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Code {
     if headers.protocol != TCP || headers.form == FORM_ERROR || headers.opens() {
         return drop(DropReason::NotAllowed);
     }
-    // Let resets through: the client's response to our reset shows the task that the connection is over.
+    // Let the client's resets through. When the client answers our reset with its own, that tells the task
+    // that the connection is over.
     if headers.tcp_flags & TCP_RST != 0 {
         return UNDECIDED;
     }

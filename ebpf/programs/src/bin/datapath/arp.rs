@@ -42,8 +42,8 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     // A task replies to the clients of published ports from its address on the ingress network. Such a client
     // may have any address, even one in a subnet of the task.
     let is_for_client = arp.sender_be == scratch.ingress_be;
-    // A container may send a reply, and thus its ARP request, on an interface that does not have the source
-    // address.
+    // Check both the source address's network and the interface's network. A container may send on an
+    // interface other than the one that has the source address.
     if !is_for_client
         && !is_neighbour(network, arp.target_be)
         && !is_neighbour(scratch.network, arp.target_be)
@@ -67,7 +67,8 @@ fn is_neighbour(network: u32, target_be: u32) -> bool {
         || unsafe { NETWORKS.get(network) }.is_some_and(|n| n.gateway == Address::v4(target_be))
 }
 
-/// Handles ARP from the node itself. Only the mesh address and the placeholders resolve.
+/// Handles ARP from the node itself. Answers only for the link-local addresses that stand for published
+/// ports: the mesh address and the placeholders.
 #[inline(never)]
 pub fn from_host(skb: &mut Skb) -> Code {
     let Some(arp) = parse::arp(skb) else {
@@ -118,22 +119,22 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     out_of(skb, ifindex)
 }
 
-/// The end of this node's lease on a floating IP, or 0.
+/// Returns when this node's lease on a floating IP ends, or 0 if it has no lease.
 #[inline(always)]
 pub fn until_ns<A: Ip>(address_be: A) -> u64 {
     // SAFETY: the values are plain numbers, and user space replaces each value as a whole.
     unsafe { HOLDERS.get(address_be.address()) }.map_or(0, |holder| holder.until_ns)
 }
 
-/// The clock of [`until_ns`].
+/// Returns the current time, on the same clock as [`until_ns`].
 #[inline(always)]
 pub fn now_ns() -> u64 {
     // SAFETY: the helper takes no arguments.
     unsafe { bpf_ktime_get_ns() }
 }
 
-/// Whether `mac` derives from one of the container's IPv4 addresses. A match with `likely_be` saves the
-/// look-up.
+/// Whether `mac` is derived from one of the container's IPv4 addresses. `likely_be` is the most likely of
+/// them. It is checked first, to save a map look-up.
 #[inline(always)]
 pub fn own_mac(container: u32, mac: [u8; 6], likely_be: u32) -> bool {
     if mac[0] != 0x02 || mac[1] != 0x42 {

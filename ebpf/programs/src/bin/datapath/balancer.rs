@@ -15,8 +15,8 @@ use crate::maps::{NODES, mark, node};
 use crate::scratch::{NO_PORT, Scratch};
 use crate::{flow_lookup, flow_routes, row};
 
-/// The max number of search steps before the packet goes to the next node. Each version of the task list
-/// takes five steps, and only versions that change the row count.
+/// The max number of steps that the search for a flow may take to find the next node to visit. Each version
+/// of the task list takes five steps. Versions that do not change the flow's row are skipped.
 const MAX_STEPS: u32 = 4096;
 
 impl<A: Family> Node for Scratch<A> {

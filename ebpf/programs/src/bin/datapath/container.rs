@@ -101,9 +101,9 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     UNDECIDED
 }
 
-/// Allows only DNS and the metrics. The resolver's address belongs to the node, so it would otherwise expose
-/// all the node's ports. This applies to every network. Other traffic must use the node's real addresses,
-/// where the firewall and `is_for_control` apply.
+/// Handles a packet to the resolver's address, on any network. Allows only DNS and the metrics port, because
+/// the address belongs to the node and would otherwise expose all its ports. Other traffic must use the
+/// node's real addresses, where the firewall and `is_for_control` apply.
 #[inline(always)]
 fn to_resolver<A: Family>(skb: &mut Skb, scratch: &Scratch<A>) -> Code {
     let headers = &scratch.headers;
@@ -170,7 +170,9 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
             return code;
         }
     } else if !inside && !scratch.ingress_be.is_none() && scratch.headers.protocol == UDP {
-        // A wildcard UDP socket takes its source address from the route, not from the request's destination.
+        // This may be a reply to a client of a published port, despite its source address. A UDP socket that
+        // is bound to the wildcard address takes its source from the route, not from the request's
+        // destination.
         let network = scratch.network;
         let ingress_be = scratch.ingress_be;
         scratch.network = scratch.ingress_network;
@@ -196,14 +198,14 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if is_for_control(scratch) {
         return refuse(DropReason::ControlPort);
     }
-    // The host has a route to each of its containers. Isolation must not depend on the firewall, which
-    // anybody may flush.
+    // Refuse packets that the host would route to another local container. Isolation must not depend on the
+    // firewall, which anybody may flush.
     let ifindex = send::route(skb, scratch.headers.source_be, destination_be);
     if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
         return refuse(DropReason::OtherNetwork);
     }
-    // The lookup also fails while the host does not forward IPv6 from this interface. The refusal makes
-    // clients try IPv4 at once.
+    // The route lookup also fails if the host does not forward IPv6 from this interface. Refuse the packet,
+    // so that the client falls back to IPv4 at once.
     if A::KEY_BIT != 0 && (ifindex == 0 || destination_be == scratch.gateway_be) {
         return refuse(DropReason::NoWayOut);
     }
@@ -234,7 +236,7 @@ fn is_for_control<A: Family>(scratch: &Scratch<A>) -> bool {
     }
 }
 
-/// Whether the address is local, or the outer address of another node.
+/// Whether the address belongs to this node, or is the underlay address of another node.
 #[inline(always)]
 fn is_node<A: Family>(address_be: A) -> bool {
     let address = address_be.address();
@@ -267,7 +269,7 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
 /// Sends the packet to an endpoint on another node, without translation.
 #[inline(always)]
 fn to_remote<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, address_be: A, node: u32) -> Code {
-    // Check before the rewrite, because an error is sent to the original source MAC.
+    // Check the packet before rewriting it, because an error reply needs the original source MAC.
     let remote = remote_of(scratch, node);
     if remote == 0 {
         return refuse(DropReason::DeadNode);

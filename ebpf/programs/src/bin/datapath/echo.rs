@@ -1,5 +1,5 @@
-//! Reflects the echo packets of other nodes. They show that this data plane works even while its agent is
-//! down. `ingress/failover/src/io/echo.rs` sends them.
+//! Sends other nodes' echo packets back to them. The reply shows that this node's data plane works even while
+//! its agent is down. `ingress/failover/src/io/echo.rs` sends the packets.
 
 use skep_ebpf_common::{DropReason, ECHO_PAYLOAD};
 use skep_ebpf_programs::headers::{FORM_WHOLE, UDP};

@@ -14,15 +14,17 @@ use crate::maps::{INTERFACES, WORK, WORK_V6, is_host_placeholder};
 use crate::scratch::Scratch;
 use crate::verdict::{Code, UNDECIDED, drop};
 
-/// The packet is ARP or neighbour discovery, which `arp.rs` and `neighbour.rs` answer.
+/// The result of `classify` for ARP and neighbour discovery packets, which `arp.rs` and `neighbour.rs`
+/// answer.
 pub const NEIGHBOUR: Code = 3;
 
 pub trait Family: Ip + 'static {
-    /// `KEY_V6`, or 0 for IPv4.
+    /// The bit that marks this address family in map keys: `KEY_V6` for IPv6, or 0 for IPv4.
     const KEY_BIT: u32;
-    /// `PUBLISHED_V6`, or 0 for IPv4.
+    /// The bit that marks this address family in the keys of published ports: `PUBLISHED_V6` for IPv6, or 0
+    /// for IPv4.
     const PUBLISHED: u16;
-    /// The family's slot in `WATCH`.
+    /// The slot in `WATCH` that holds this address family's sampling program.
     const WATCH: u32;
     /// The kernel's `AF_` constant (socket.h).
     const NUMBER: u8;
@@ -37,7 +39,8 @@ pub trait Family: Ip + 'static {
     fn likely_tail(self, interface: &InterfaceValue) -> u32;
     /// Whether the address is in the network's subnet.
     fn is_inside(self, network: &NetworkValue) -> bool;
-    /// Whether this is the mesh address or a placeholder, which only the nodes' own sockets use.
+    /// Whether this is one of the link-local addresses that stand for published ports in a node's own
+    /// traffic: the mesh address or a placeholder.
     fn is_host_placeholder(self) -> bool;
     fn set_route(params: &mut FibLookup, source: Self, destination: Self);
     /// The drop reason for an interface that has no entry for this family.

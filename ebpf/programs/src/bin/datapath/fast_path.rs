@@ -23,19 +23,20 @@ use crate::verdict::{Code, PASS, UNDECIDED, drop};
 
 #[map]
 static PACKING: PerCpuArray<EncapBuffer> = PerCpuArray::with_max_entries(1, 0);
-/// Pinned, because the two programs that share it are replaced one after the other.
+/// The outer header fields of the packet that was just decapsulated. The map is pinned because two programs
+/// share it, and an upgrade replaces them one after the other.
 #[map]
 static UNPACKED: PerCpuArray<OuterHeader> = PerCpuArray::pinned(1, 0);
 
-/// Outer IP, UDP and VXLAN headers, and the inner Ethernet header.
+/// The bytes that encapsulation adds: the outer IP, UDP and VXLAN headers, and the inner Ethernet header.
 const ENCAP_LEN: usize = 20 + 8 + 8 + 14;
 /// The offset of the inner IP header.
 const INNER: usize = L3 + ENCAP_LEN;
 /// The ECN bits of the TOS byte. Both are set for "congestion experienced" (RFC 3168).
 const ECN_CE: u8 = 3;
-/// Longer IP packets count as bulk traffic.
+/// The max length of a small IP packet, in bytes. Longer packets count as bulk traffic.
 const MAX_SMALL_LEN: u16 = 576;
-/// The time for a large packet to clear the slow path, in ms.
+/// How long a large packet may take to pass through the VXLAN device, in ms.
 const DRAIN_MS: u32 = 20;
 
 /// Direct access to the packet's linear data.
@@ -58,7 +59,7 @@ impl Frame {
         self.begin + length <= self.end
     }
 
-    /// The caller must check the bounds with [`Self::has`].
+    /// Reads the byte at offset `at`. The caller must check the bounds with [`Self::has`].
     #[inline(always)]
     fn byte(&self, at: usize) -> u8 {
         // SAFETY: the verifier rejects an access without a bounds check.
@@ -100,13 +101,14 @@ pub fn accepts(context: &TcContext) -> bool {
     const HAS_VNI_BE: u16 = 0x0800_u16.to_be();
     let skb = Skb::new(context.skb.skb);
     let frame = Frame::new(context);
-    // The length includes the inner ports.
+    // The linear data must reach to the end of the inner packet's ports.
     if !frame.has(INNER + 24) || skb.is_for_another_host() {
         return false;
     }
     let is_plain = frame.word_be(L3 + 28) == HAS_VNI_BE && frame.word_be(L3 + 30) == 0;
-    // Exclude packets that may be refused or forwarded. A driver's encapsulation flag survives decapsulation,
-    // and the kernel then refuses to resize or encapsulate the packet.
+    // Of the routing mesh packets, accept only replies. The others may have to be refused or forwarded, which
+    // can fail on the fast path: a driver's encapsulation flag survives decapsulation, and the kernel then
+    // refuses to resize or encapsulate the packet.
     let vni = u32::from_be_bytes([0, frame.byte(L3 + 32), frame.byte(L3 + 33), frame.byte(L3 + 34)]);
     let is_mesh = vni == mesh_vni() || vni == mesh_vni_forwarded();
     if is_mesh && frame.byte(L3 + 39) != MESH_REPLY {
@@ -290,7 +292,8 @@ fn max_wire_length(skb: &Skb, inner: &[u8; 16], total_length: u32) -> Option<u16
     u16::try_from(outer_length(L3 as u32 + 20 + header + segment)).ok()
 }
 
-/// Zeroes the struct word by word. A call to memset would need another frame, and the stack is full.
+/// Zeroes the struct word by word. A call to memset would need another stack frame, and the eBPF stack is
+/// full.
 #[inline(always)]
 fn clear(fib: &mut FibLookup) {
     let words: *mut u32 = core::ptr::from_mut(fib).cast();

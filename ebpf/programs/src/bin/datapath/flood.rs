@@ -10,8 +10,8 @@ use crate::family::Family;
 use crate::maps::{HANDSHAKES, HEARD, KNOWN, OPENED, half_open_flows};
 use crate::scratch::Scratch;
 
-/// Counts a SYN from outside. Returns 1 if it must be dropped because of a flood. The threshold is the size
-/// of the half-open table, because more handshakes would evict each other anyway.
+/// Counts a SYN from outside. Returns 1 if it must be dropped because of a flood. A flood begins when there
+/// are more handshakes than the half-open table can hold, because they would then evict each other anyway.
 #[inline(never)]
 pub fn must_retransmit<A: Family>(scratch: &Scratch<A>) -> u32 {
     let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {

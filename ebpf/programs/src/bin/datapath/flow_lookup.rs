@@ -1,5 +1,5 @@
-//! Finds the flow of a packet to a published port at this node's tasks. Also chooses a substitute client port
-//! for a new flow if the client's real port is taken.
+//! Checks whether one of this node's tasks has the flow of a packet to a published port. For a new flow, also
+//! chooses a substitute client port if the client's real port is taken.
 
 use core::ops::ControlFlow::{Break, Continue};
 
@@ -15,8 +15,9 @@ use crate::scratch::{NO_PORT, Scratch};
 use crate::{flows, row};
 
 global! {
-    /// Returns 1 if the local task with this index has the flow. Selects the task in `scratch.task` and
-    /// `scratch.task_port` if it has the flow, or if it is the first task that can accept the flow.
+    /// Returns 1 if the local task with this index has the flow, and then selects that task. If no task is
+    /// selected yet, also selects the task if it can accept a new flow. The selection is stored in
+    /// `scratch.task` and `scratch.task_port`.
     pub fn at_task(scratch, index) = find_and_select
 }
 
@@ -52,8 +53,8 @@ pub fn at_all_tasks<A: Family>(scratch: &mut Scratch<A>) -> u32 {
 }
 
 /// Looks for the flow under the client's own port, and then under the substitute ports. Sets `scratch.port`
-/// to the flow's port, or else to a port for a new flow. An unused port is preferred to that of a closed
-/// flow, because the task may be in TIME_WAIT.
+/// to the flow's port. If there is no such flow, sets it to a port for a new flow. Prefers an unused port to
+/// the port of a closed flow, because the task's socket may be in TIME_WAIT.
 #[inline(always)]
 fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
     let opens = scratch.headers.opens();
@@ -96,8 +97,8 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
             return true;
         }
         if !opens {
-            // Remove the closed flow, so that it cannot capture the newer connection once the port has
-            // settled.
+            // Remove the closed flow. Otherwise it would match the newer connection's packets later, when the
+            // published port's task list no longer counts as recently changed.
             flows::forget(&scratch.key);
         }
         return false;
@@ -108,8 +109,8 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
     false
 }
 
-/// Whether the packet belongs to this closed flow. While the port is unsettled, the client may have reused
-/// its port for a newer connection to another task.
+/// Whether the packet belongs to this closed flow. That is in doubt only shortly after the task list has
+/// changed: the client may then have reused its port for a newer connection to another task.
 #[inline(always)]
 fn belongs_to_flow<A: Family>(scratch: &Scratch<A>, flow: &FlowValue) -> bool {
     !scratch.mesh.unsettled || acknowledges_close(flow, scratch.headers.acknowledged)

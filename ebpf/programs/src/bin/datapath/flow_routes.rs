@@ -1,6 +1,7 @@
-//! Stores and looks up flow routes (`ebpf/common/src/flow_route.rs`). The agent sends announcements into the
-//! node's own veth pair, and they take the same path as the packets of published ports. The receiver stores
-//! them without its agent.
+//! Stores and looks up flow routes, which say on which node a flow is (`ebpf/common/src/flow_route.rs`). An
+//! agent announces its flows by sending frames into the node's own veth pair. The frames then take the same
+//! path as the packets of published ports. On the receiving node, the eBPF program stores them without help
+//! from the agent.
 
 use core::ops::ControlFlow::Continue;
 
@@ -54,7 +55,7 @@ pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>, ethernet: &Ethernet)
 }
 
 global! {
-    /// Stores a route for each announcement in the frame from the node `sender`.
+    /// Stores a route for each announcement in a frame. `sender` is the node that sent the frame.
     pub fn receive(skb, scratch, sender) = store_all
 }
 
@@ -69,7 +70,8 @@ fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) ->
         if skb.load_into(L3 + index * SIZE, bytes).is_err() {
             break;
         }
-        // The remaining announcements may refresh existing routes, which works in a full table.
+        // Continue after a failure. Later announcements may refresh existing routes, which works even if the
+        // table is full.
         failed |= store(scratch, sender);
     }
     // The stack discards the frame, because its destination MAC address is not local.
@@ -112,7 +114,8 @@ fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
     )
 }
 
-/// Sets `scratch.task` to the last task whose hash is at most `hash`, one bit of the index at a time.
+/// Sets `scratch.task` to the last task whose hash is at most `hash`. This is a binary search that determines
+/// one bit of the index per step.
 #[inline(always)]
 fn bisect<A: Family>(scratch: &mut Scratch<A>, hash: u64) {
     scratch.task = 0;

@@ -125,7 +125,8 @@ fn half_open(kind: u8, protocol: u8) -> &'static LruHashMap<FlowKey, FlowValue> 
     }
 }
 
-/// Whether a half-open flow of this kind may be in `HALF_OPEN_BUSY` instead of its usual table.
+/// Whether flows of this kind count against a per-sender quota. If so, a half-open flow may be in
+/// `HALF_OPEN_BUSY` instead of its usual table.
 #[inline(always)]
 fn has_quota(kind: u8, protocol: u8) -> bool {
     HalfOpen::of(kind, protocol) == HalfOpen::Datagrams
@@ -160,8 +161,8 @@ fn adopt(key: &FlowKey) -> u32 {
     1
 }
 
-/// Returns 1 if no flow has a SNAT port. That is unknown during an upgrade. This is a separate function,
-/// because the caller's stack is full.
+/// Returns 1 if every flow uses its client's real port, and none a substitute (SNAT) port. Returns 0 during
+/// an upgrade, when that is unknown. This is a separate function, because the caller's stack is full.
 #[inline(never)]
 pub fn have_own_ports() -> u32 {
     u32::from(moving() == 0 && OWN_PORTS.get(0).is_some_and(|value| *value != 0))
@@ -187,7 +188,8 @@ pub fn create<A: Family>(scratch: &mut Scratch<A>, kind: u8) -> bool {
     }
     let mut table = half_open(kind, scratch.key.protocol);
     if has_quota(kind, scratch.key.protocol) {
-        // The new flow may replace a flow in the other table. Usually there is none.
+        // The new flow may replace an older flow with the same key in the other UDP table, so remove that
+        // one. Usually there is none.
         if flood::is_over_quota(scratch) == 0 {
             HALF_OPEN_BUSY.remove(&scratch.key).unwrap_or(());
         } else {
@@ -242,8 +244,8 @@ pub fn touch_reverse<A: Family>(scratch: &Scratch<A>, found: Found) {
     }
 }
 
-/// The slow path for a client's packet. It is a separate function, so that the verifier can merge its
-/// branches on return.
+/// Updates a flow's state and table for a packet from the client. This slow path is a separate function, so
+/// that the verifier can merge its branches on return.
 #[inline(never)]
 fn handle_client_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
     // The client of a virtual IP is a local container, which cannot spoof its address.
@@ -256,8 +258,8 @@ fn handle_client_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, i
     move_to_table(scratch, flow, is_half_open)
 }
 
-/// The slow path for a task's packet. It is for TCP only, so that a single UDP request and response stay in
-/// the half-open table.
+/// Updates a flow's state and table for a packet from the task. This slow path is for TCP only, so that a UDP
+/// flow with just one request and one response stays in the half-open table.
 #[inline(never)]
 fn handle_task_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
     from_task(flow, &scratch.headers.segment());
@@ -265,8 +267,8 @@ fn handle_task_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, is_
 }
 
 /// Moves a flow to the table for its state. A closed flow moves to an LRU table, so that short connections
-/// cannot fill the established table. If that table is full, an open flow stays where it is until user space
-/// has evicted others.
+/// cannot fill the established table. If the established table is full, an open flow stays where it is until
+/// user space has evicted others.
 #[inline(never)]
 fn move_to_table<A: Family>(scratch: &Scratch<A>, flow: &FlowValue, is_half_open: u32) -> u32 {
     let key = &scratch.key;

@@ -51,8 +51,8 @@ fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code 
     REDIRECTED
 }
 
-/// Delivers a packet from the host to an alias. The source is checked here, so that isolation does not depend
-/// on the firewall.
+/// Delivers a packet that the host sends to a container's alias. The source is checked here, so that
+/// isolation does not depend on the firewall.
 #[inline(always)]
 pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     let destination_be = scratch.headers.destination_be;

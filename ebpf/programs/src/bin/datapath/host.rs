@@ -1,6 +1,6 @@
-//! Handles packets that the node's own processes send to published ports. These packets arrive through the
-//! node's own veth pair. `gwbridge.rs` handles all other packets on that pair. `sockets.rs` decides which
-//! connections are sent here. The agent's flow announcements take this pair, too.
+//! Handles packets that the node's own processes send to published ports. `sockets.rs` redirects these
+//! connections into the node's own veth pair. The agent's flow announcements arrive on that pair too.
+//! `gwbridge.rs` handles all other packets on it.
 
 use skep_ebpf_common::{DropReason, ETHERTYPE_ROUTES, ORIGIN_HOST, is_placeholder};
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, ETHERTYPE_IPV4};

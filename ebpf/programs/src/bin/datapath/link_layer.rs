@@ -16,7 +16,7 @@ use crate::maps::UPLINKS;
 use crate::neighbour::is_solicitation;
 use crate::skb::Skb;
 
-/// A result of [`normalize`]: the program must pass the packet on.
+/// The value that [`normalize`] returns if the program must pass the packet on without handling it.
 pub const IGNORE: u32 = u32::MAX;
 
 /// Makes the packet look like a frame from a plain Ethernet interface. Returns the interface's `UPLINK_`
@@ -25,7 +25,7 @@ pub const IGNORE: u32 = u32::MAX;
 #[inline(never)]
 pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
     let skb = &mut Skb::new(context);
-    // The VLAN's own interface has a program, too.
+    // Ignore tagged frames here. The program on the VLAN's own interface handles them.
     if skb.vlan_id() != 0 {
         return IGNORE;
     }

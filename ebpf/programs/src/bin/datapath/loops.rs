@@ -8,8 +8,8 @@ use aya_ebpf::helpers::bpf_loop;
 /// Calls `body` with the numbers below `count`, until it breaks. `count` must not exceed 2^23
 /// (bpf-helpers(7), `bpf_loop`).
 ///
-/// `body` should be a `move` closure that keeps its results in a map. The verifier repeats the body until the
-/// stack stops changing.
+/// `body` should be a `move` closure that keeps its results in an eBPF map, not on the stack. The verifier
+/// checks the body again and again until the stack stops changing.
 #[inline(always)]
 pub fn repeat<F: FnMut(u32) -> ControlFlow<()>>(count: u32, mut body: F) {
     extern "C" fn call<F: FnMut(u32) -> ControlFlow<()>>(index: u64, body: &mut F) -> i64 {

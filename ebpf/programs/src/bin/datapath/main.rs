@@ -68,8 +68,8 @@ fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Scratch<A
     action
 }
 
-/// Runs `program` for IPv4 and non-IP packets. IPv6 packets take a tail call to the slot `v6`, or get the
-/// verdict `otherwise` if that slot is empty.
+/// Runs `program` for IPv4 and non-IP packets. For an IPv6 packet, tail-calls the program in the slot `v6`
+/// instead. If that slot is empty, the packet gets the verdict `otherwise`.
 #[inline(always)]
 fn enter(
     context: &TcContext,

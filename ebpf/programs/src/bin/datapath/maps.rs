@@ -33,15 +33,16 @@ pub static OWN_UNDERLAY: Array<u32> = Array::pinned(1, 0);
 /// The TCP port on which containers may read the node's metrics, in network order, or 0 if there is none.
 #[map]
 pub static METRICS_PORT: Array<u32> = Array::pinned(1, 0);
-/// Outer source address to node index.
+/// Maps the outer source address of a VXLAN packet to the index of the sending node.
 #[map]
 pub static PEERS: HashMap<Address, u32> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
-/// The nodes that are dead, silent or recovering. The probe thread writes this map.
+/// The liveness mark of each node that is dead, runs without its agent (*silent*), or has just recovered. The
+/// probe thread writes this map.
 #[map]
 pub static MARKS: HashMap<u32, u32> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
 #[map]
 pub static HOLDERS: HashMap<Address, HolderValue> = HashMap::pinned(1024, BPF_F_NO_PREALLOC);
-/// Addresses of this node and of the swarm.
+/// This node's own addresses, and the swarm's floating IPs.
 #[map]
 pub static OWN_ADDRESSES: HashMap<Address, OwnAddressValue> = HashMap::pinned(4096, BPF_F_NO_PREALLOC);
 #[map]
@@ -51,8 +52,10 @@ pub static LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue> = HashMap::pinne
 #[map]
 pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> =
     HashMap::pinned(MAX_PUBLISHED, BPF_F_NO_PREALLOC);
-/// Entries are allocated on demand. The capacity is twice the managers' limit
-/// (`control/orchestrator/src/network/allow_list.rs`), because new sets are written beside the old ones.
+/// The client networks that may connect to restricted published ports, as numbered sets. Entries are
+/// allocated on demand. The capacity is twice the managers' limit
+/// (`control/orchestrator/src/network/allow_list.rs`), because new sets are written before the old ones are
+/// removed.
 #[map]
 pub static ALLOWED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
 #[map]
@@ -71,7 +74,7 @@ pub static ROUTES: HashMap<RouteKey, RouteValue> = HashMap::pinned(262_144, BPF_
 pub static HALF_OPEN: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(16_384, 0);
 #[map]
 pub static HALF_OPEN_UDP: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
-/// The half-open UDP flows that senders open beyond their quota of `HALF_OPEN_UDP`: see [`UdpQuota`].
+/// The half-open UDP flows that exceed their sender's quota in `HALF_OPEN_UDP`. See [`UdpQuota`].
 #[map]
 pub static HALF_OPEN_BUSY: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
 #[map]
@@ -93,20 +96,22 @@ pub static UDP_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1
 pub static VIP_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1, 0);
 #[map]
 pub static FRAGMENTS_BEFORE: HashMap<FragmentKey, FragmentValue> = HashMap::with_max_entries(1, 0);
-/// 1 once this layout's programs are active. During an upgrade, 0 leaves the packets to the previous layout's
-/// programs.
+/// The switch that activates these programs. During an upgrade it is 0, and the previous layout's programs
+/// handle the packets. It is 1 once these programs take over.
 #[map]
 pub static GATE: Array<u32> = Array::pinned(1, 0);
 /// The time of each VXLAN stream's last large packet, in ms. See `fast_path`.
 #[map]
 pub static BULK: Array<u32> = Array::with_max_entries(BULK_SLOTS, 0);
-/// Datagrams with another node's source address: see [`FOREIGN_MAGIC`].
+/// The queue of received test datagrams that were sent with another node's source address. See
+/// [`FOREIGN_MAGIC`].
 #[map]
 pub static FOREIGN: Queue<[u8; FOREIGN_LENGTH]> = Queue::pinned(2048, 0);
 /// The time of the last failed insert into `FLOWS`, in seconds. It signals user space to evict flows.
 #[map]
 pub static PRESSURE: Array<u32> = Array::pinned(1, 0);
-/// 1 while no flow has ever had a SNAT port. Look-ups then skip the SNAT ports.
+/// 1 as long as no flow has ever needed a substitute (SNAT) client port. Look-ups then try only the client's
+/// real port.
 #[map]
 pub static OWN_PORTS: Array<u32> = Array::pinned(1, 0);
 #[map]
@@ -117,7 +122,7 @@ pub static HEARD: Array<RecentSyns> = Array::with_max_entries(SYN_BUCKETS, 0);
 /// Outside clients that recently completed a handshake.
 #[map]
 pub static KNOWN: Array<VerifiedClient> = Array::with_max_entries(SYN_BUCKETS, 0);
-/// How many UDP flows each bucket of senders has opened in this second.
+/// The number of UDP flows that were opened in the current second, for each hash bucket of sender addresses.
 #[map]
 pub static OPENED: Array<UdpQuota> = Array::with_max_entries(SENDER_BUCKETS, 0);
 #[map]
@@ -171,7 +176,8 @@ static DATA_PORT_BE: Global<u16> = Global::new(0);
 /// 1 while flows are migrated from another layout.
 #[unsafe(no_mangle)]
 static MOVING: Global<u32> = Global::new(0);
-/// 1 if another layout's programs are attached behind these. They handle the packets until `GATE` opens.
+/// 1 during an upgrade, when the previous layout's programs are attached after these programs. The old
+/// programs handle the packets until `GATE` is set to 1.
 #[unsafe(no_mangle)]
 static GATED: Global<u32> = Global::new(0);
 /// Size of `HALF_OPEN`.
@@ -203,7 +209,8 @@ constant!(data_port_be, DATA_PORT_BE, u16);
 constant!(moving, MOVING, u32);
 constant!(gated, GATED, u32);
 constant!(half_open_flows, HALF_OPEN_FLOWS, u32);
-/// Whether this is the mesh address or a placeholder, which only the nodes' own sockets use.
+/// Whether this is one of the link-local addresses that stand for published ports in a node's own traffic:
+/// the mesh address or a placeholder.
 #[inline(always)]
 pub fn is_host_placeholder(address_be: u32) -> bool {
     address_be == mesh_address_be() || is_placeholder(address_be)
@@ -211,7 +218,7 @@ pub fn is_host_placeholder(address_be: u32) -> bool {
 
 constant!(host_mac, HOST_MAC, [u8; 6]);
 
-/// Whether the node is marked as dead or silent.
+/// Whether the node is marked as dead, or as running without its agent.
 #[inline(always)]
 pub fn is_marked(node: u32) -> bool {
     matches!(mark(node), MARK_GONE | MARK_SILENT)

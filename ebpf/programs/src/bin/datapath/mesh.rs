@@ -45,8 +45,8 @@ pub fn look_up<A: Family>(scratch: &mut Scratch<A>) -> bool {
     };
     scratch.published = *published;
     scratch.network = published.network;
-    // A node without tasks may not know the ingress network. Only the path MTU to the task's node applies
-    // then.
+    // A node without tasks may not know the ingress network. In that case, only the path MTU to the task's
+    // node limits the packet's size.
     scratch.mtu = unsafe { NETWORKS.get(scratch.network | A::KEY_BIT) }.map_or(u32::MAX, |n| n.mtu);
     let client = tuple.source_be.address();
     let hash = flow_hash(
@@ -125,7 +125,7 @@ fn send_on<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
         Action::Miss => (MESH_MISS, scratch.entry),
         _ => (MESH_FORWARD, scratch.mesh.target),
     };
-    // Check before the rewrite, because an error may be sent to the original source MAC.
+    // Check the packet before rewriting it, because an error reply may need the original source MAC.
     let remote = mesh_remote_of(scratch, next);
     if remote == 0 {
         return refuse(DropReason::DeadNode);
@@ -213,9 +213,9 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     to_local(skb, mac, ifindex)
 }
 
-/// Handles a task's packet if it belongs to a mesh flow of `task_be` in `scratch.network`. Restores the
-/// dialed address as the source. The packet leaves through the node that [`exit`] selects, or directly in
-/// mode `dsr`.
+/// Handles a task's reply to a client of a published port. Applies only if `task_be` has a matching routing
+/// mesh flow in `scratch.network`. Sets the source to the address that the client dialed. The packet leaves
+/// through the node that [`exit`] selects, or directly in mode `dsr`.
 #[inline(never)]
 pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> Code {
     let tuple = scratch.headers.tuple;
@@ -256,7 +256,8 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     } else {
         mesh_remote_of(scratch, exit)
     };
-    // If the exit node has left the swarm, send from this node if it has the address.
+    // If the node through which the reply should leave is no longer in the swarm, send it from this node,
+    // provided that this node has the dialed address.
     let here = exit == node() || (remote == 0 && !to_host_of && is_own(dialed_be));
     if !here && remote == 0 {
         return drop(DropReason::DeadNode);
@@ -285,8 +286,10 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
 
 /// Selects the node through which a reply leaves. For a floating IP, this is its active node, so that a
 /// failover moves all flows at once, including idle ones. Otherwise, it is the flow's entry node,
-/// `remembered`. If the entry node is dead or silent and this node also has the address (as with anycast),
-/// the reply leaves from this node.
+/// `remembered`.
+///
+/// If the entry node or its agent is down, and this node also has the address (as with anycast), the reply
+/// leaves from this node.
 #[inline(always)]
 pub fn exit<A: Family>(scratch: &Scratch<A>, flags: u32, dialed_be: A, remembered: u32) -> u32 {
     let here = node();
@@ -315,8 +318,8 @@ fn is_own<A: Family>(address_be: A) -> bool {
     unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some()
 }
 
-/// Sends a translated reply from its exit node. Any node may send from a floating IP, even if it is not the
-/// active node.
+/// Sends a translated reply from this node to the client. Any node may use a floating IP as the source, even
+/// if it is not the active node.
 #[inline(always)]
 pub fn leave<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {
     if source_be.is_host_placeholder() {

@@ -20,7 +20,7 @@ use crate::verdict::{Code, PASS, UNDECIDED, drop};
 /// First 16 bits of link-local addresses that containers give themselves.
 const LINK_LOCAL: [u8; 2] = [0xfe, 0x80];
 
-/// Offsets in a frame without extension headers.
+/// The offsets of the IPv6 next header field and of the ICMPv6 type, in a frame without extension headers.
 const NEXT_HEADER_OFFSET: usize = L3 + 6;
 const TYPE_OFFSET: usize = L3 + Address::HEADER;
 const TARGET_OFFSET: usize = TYPE_OFFSET + 8;
@@ -51,8 +51,8 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Code {
         let Some(source) = (unsafe { SOURCES.get(key) }) else {
             return drop(DropReason::SpoofedNeighbour);
         };
-        // A container may send a reply, and thus its solicitation, on an interface that does not have the
-        // source address.
+        // A container may send on an interface other than the one that has the source address. So also try
+        // the source address's network.
         if !is_neighbour(scratch.network, &target) {
             scratch.network = source.network;
         }
@@ -70,8 +70,8 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Code {
 /// Whether an IPv6 packet is a neighbour solicitation without extension headers.
 #[inline(always)]
 pub fn is_solicitation(skb: &Skb) -> bool {
-    // The compiler packs the result of `load` into a register that is undefined after an error, which the
-    // verifier refuses.
+    // Use `load_into`, not `load`. The compiler keeps the result of `load` in a register that is undefined
+    // after an error, and the verifier rejects that.
     let mut byte = [0];
     skb.load_into(NEXT_HEADER_OFFSET, &mut byte).is_ok()
         && byte[0] == ICMPV6
@@ -79,9 +79,9 @@ pub fn is_solicitation(skb: &Skb) -> bool {
         && byte[0] == SOLICITATION
 }
 
-/// Handles a solicitation from outside, and leaves other packets undecided. The active node's kernel responds
-/// for a floating IP. If the agent hangs, the node keeps the address after its lease has expired. Its kernel
-/// must then not see the solicitation.
+/// Handles a neighbour solicitation from outside, and leaves other packets undecided. The kernel answers
+/// solicitations for a floating IP as long as the node has the address. If the agent hangs, the address stays
+/// after its lease has expired, so this function then drops the solicitation.
 #[inline(never)]
 pub fn from_uplink(skb: &mut Skb) -> Code {
     if !is_solicitation(skb) {

@@ -31,7 +31,8 @@ pub fn is_passed<A: Family>(scratch: &Scratch<A>) -> bool {
         return true;
     }
     if is_known && scratch.headers.opens() {
-        // The client reuses its port for a new connection. The removal fails only if another CPU was faster.
+        // The client is reusing its port for a new connection, so forget the old one. The removal fails only
+        // if another CPU was faster.
         PASSED_FLOWS.remove(scratch.hash).unwrap_or(());
         return false;
     }

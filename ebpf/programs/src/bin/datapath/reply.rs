@@ -87,8 +87,8 @@ pub fn echo<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     send_back(skb, scratch)
 }
 
-/// A packet with IP options gets no response. The response has no options, and the offset of an offloaded
-/// checksum cannot change.
+/// Whether the packet has IP options. Such a packet gets no response: a response has no options, and removing
+/// them would move an offloaded checksum, whose offset cannot change.
 #[inline(always)]
 fn has_options<A: Family>(scratch: &Scratch<A>) -> bool {
     scratch.headers.l4 as usize != L3 + A::HEADER
@@ -164,8 +164,8 @@ fn send_refusal<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, refusal: Cod
     }
 }
 
-/// Sends a response through the receiving interface, or through the exit node if the packet came from the
-/// mesh.
+/// Sends a response back through the receiving interface. If the packet came through the routing mesh, the
+/// response leaves through the same node as a task's reply would.
 #[inline(always)]
 fn send_back<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if scratch.return_path == RETURN_MESH {

@@ -1,5 +1,5 @@
-//! Forwards IPv4 packets from and to the networks for which a container is the router
-//! (`skep.network.sources`).
+//! Forwards IPv4 packets for containers that act as routers. The label `skep.network.sources` lists the
+//! *routed networks* behind such a container.
 //!
 //! As on Ethernet, the MAC addresses name the sending endpoint and the next hop. A router therefore gets
 //! packets only from containers that have a route through it, and cannot attract traffic by its label alone.
@@ -19,12 +19,14 @@ use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, drop, refuse};
 
 global! {
-    /// Forwards a container's packet from or to a routed network. Returns `otherwise` for any other packet.
+    /// Forwards a container's packet if its source or destination is in a routed network. Returns `otherwise`
+    /// for any other packet.
     pub fn from_container(skb, scratch, otherwise) = send
 }
 
 global! {
-    /// Delivers a packet of a routed network from the node `peer`. Returns `otherwise` for any other packet.
+    /// Delivers a packet from the node `peer` if its source or destination is in a routed network. Returns
+    /// `otherwise` for any other packet.
     pub fn from_peer(skb, scratch, peer, otherwise) = receive
 }
 
@@ -38,8 +40,8 @@ pub fn arp_mac(network: u32, address_be: u32) -> [u8; 6] {
     }
 }
 
-/// The address that an ARP sender must own. A router may send requests from its address in a routed network,
-/// such as its tunnel address.
+/// Returns the address to use in the spoofing check of an ARP request. It can differ from `sender_be`,
+/// because a router may send requests from its address in a routed network, such as its tunnel address.
 #[inline(always)]
 pub fn arp_sender(network: u32, mac: [u8; 6], sender_be: u32) -> u32 {
     if owns(network, tail(mac), sender_be) {
@@ -109,8 +111,8 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
     to_local(skb, hop_be.mac(0), hop.ifindex)
 }
 
-/// Returns the endpoint `hop_be`, if the sender owns the packet's source address and that endpoint owns the
-/// destination address.
+/// Returns the endpoint of the next hop, `hop_be`. Requires that the sender owns the packet's source address,
+/// and that the next hop owns its destination address.
 #[inline(always)]
 fn next_hop<A: Family>(
     scratch: &Scratch<A>,
@@ -119,7 +121,7 @@ fn next_hop<A: Family>(
     hop_be: A,
 ) -> Option<&'static EndpointValue> {
     let headers = &scratch.headers;
-    // The two sources differ in an ICMP error.
+    // Check the source in the IP header and the source of the flow. They can differ in an ICMP error.
     let is_allowed = owns(network, sender_be, headers.source_be)
         && owns(network, sender_be, headers.tuple.source_be)
         && owns(network, hop_be, headers.destination_be);
@@ -140,8 +142,8 @@ fn owns<A: Family>(network: u32, endpoint_be: A, address_be: A) -> bool {
             .is_some_and(|router| router.contains(v4_be))
 }
 
-/// The address of the endpoint with this MAC address. The gateway's MAC address identifies no endpoint, so
-/// the packet's address `address_be` is returned for it.
+/// Returns the address of the endpoint with this MAC address. For the gateway's MAC address, which identifies
+/// no endpoint, returns `address_be`.
 #[inline(always)]
 fn endpoint_of<A: Family>(mac: [u8; 6], address_be: A) -> A {
     if tail(mac) == tail(GATEWAY_MAC) {

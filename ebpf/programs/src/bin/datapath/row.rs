@@ -30,7 +30,8 @@ pub fn choose<A: Family>(scratch: &mut Scratch<A>) {
     }
 }
 
-/// The number of the packet's row. The `other` row is the one that the opposite affinity would select.
+/// Returns the number of the packet's row. With `other`, returns the row that the packet would have if the
+/// port's affinity setting were reversed.
 #[inline(always)]
 fn number<A: Family>(scratch: &Scratch<A>, other: bool) -> u32 {
     let hash = if (scratch.published.flags & published::BY_CLIENT != 0) == other {
@@ -42,7 +43,8 @@ fn number<A: Family>(scratch: &Scratch<A>, other: bool) -> u32 {
 }
 
 global! {
-    /// Ranks the tasks of a version into `scratch.ranking`. `other` is 0 or 1, see [`number`].
+    /// Ranks the tasks in one version of the port's task list, and stores the result in `scratch.ranking`.
+    /// `other` is 0 or 1; see [`number`].
     pub fn rank(scratch, version, other) = rank_version
 }
 
@@ -65,6 +67,7 @@ fn rank_version<A: Family>(scratch: &mut Scratch<A>, version: u32, other: u32) -
 }
 
 global! {
+    /// Returns the latest version of the task list, up to `version`, in which a node may have left the row.
     /// See `History::last_eviction`.
     pub fn last_eviction(scratch, version) = find_last_eviction
 }
@@ -83,7 +86,7 @@ fn find_last_eviction<A: Family>(scratch: &mut Scratch<A>, version: u32) -> u32 
     scratch.eviction
 }
 
-/// A current task of the packet's port.
+/// Returns the task at `index` in the current task list of the packet's port.
 #[inline(always)]
 pub fn task<A: Family>(scratch: &Scratch<A>, index: u32) -> Option<&'static TaskValue> {
     if index >= scratch.published.tasks {

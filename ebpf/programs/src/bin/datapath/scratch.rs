@@ -9,12 +9,12 @@ use skep_ebpf_programs::mesh::State;
 use skep_ebpf_programs::mesh::search::Budget;
 use skep_ebpf_programs::sampler::Sampler;
 
-/// The paths by which a response returns to the sender.
+/// The values of `Scratch::return_path`, which says how a response gets back to the packet's sender.
 pub const RETURN_PEER: u32 = 1;
 pub const RETURN_PLAIN: u32 = 2;
 pub const RETURN_MESH: u32 = 3;
 
-/// No client port is available.
+/// The value of `Scratch::port` if no client port is available.
 pub const NO_PORT: u32 = u32::MAX;
 
 /// The max number of bytes that an ICMP error quotes: an IPv6 header, a fragment header and 8 bytes of the
@@ -24,7 +24,7 @@ pub const QUOTED_FRAGMENT: usize = 56;
 #[repr(C)]
 pub struct Scratch<A> {
     pub headers: Headers<A>,
-    /// The tuple after translation.
+    /// The packet's addresses and ports after translation.
     pub to: Tuple<A>,
     pub key: FlowKey,
     pub value: FlowValue,
@@ -35,7 +35,8 @@ pub struct Scratch<A> {
     pub ranking: Ranking,
     pub eviction: u32,
     pub found: u32,
-    /// The announcement that is being stored, or the key of the packet's route.
+    /// The flow announcement that is being stored. During a route look-up, it holds the key of the packet's
+    /// flow instead.
     pub route: Announcement,
     pub network: u32,
     /// Nonzero if the network is encrypted or, for a packet from another node, if it came through the
@@ -48,21 +49,21 @@ pub struct Scratch<A> {
     pub gateway_be: A,
     pub inside: u32,
     pub container: u32,
-    /// See [`read_clock`].
+    /// The current time in seconds. It is valid only after [`read_clock`].
     pub now_s: u32,
-    /// One of the `RETURN_` values.
+    /// How a response gets back to the sender: one of the `RETURN_` values.
     pub return_path: u32,
     /// The source address of a "packet too big" error.
     pub icmp_source_be: A,
     /// The VIP of the sender's service.
     pub source_vip_be: A,
-    /// The sending container's address in the network of mesh flows, if it has one.
+    /// The sending container's address in the ingress network, if it has one.
     pub ingress_be: A,
     pub ingress_network: u32,
     /// For a mesh packet: the entry node and the `ORIGIN_` value.
     pub entry: u32,
     pub origin: u32,
-    /// `FLOW_` bits of a flow that the packet would open.
+    /// The `FLOW_` flags to store if the packet opens a new flow.
     pub flags: u32,
     /// Nonzero if the client dialed a dedicated floating IP.
     pub dedicated: u32,
@@ -71,14 +72,16 @@ pub struct Scratch<A> {
     pub mesh: State,
     /// The rate limit of flow searches. It persists between packets.
     pub budget: Budget,
-    /// The client port (network order) under which a task has the flow or could open it, or [`NO_PORT`].
+    /// The client port of the flow at the task that was last checked, in network order. If that task does not
+    /// have the flow, this is a free port for it, or [`NO_PORT`].
     pub port: u32,
     /// The index of the selected task, and the value of `port` for that task.
     pub task: u32,
     pub task_port: u32,
     /// The part of a refused packet that the ICMP error quotes.
     pub quoted: [u8; QUOTED_FRAGMENT],
-    /// The state of `watch`. A separate map would cost a helper call on older kernels.
+    /// The packet sampler's state (`watch.rs`). It is kept here because a separate map would cost a helper
+    /// call on older kernels.
     pub sampler: Sampler,
 }
 

@@ -16,8 +16,9 @@ use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::verdict::{Code, REDIRECTED, TO_TUNNEL, drop};
 
-/// Outer addresses are passed as 32 bits, so a node's IPv6 address is encoded as this value plus the node's
-/// index. The value is in the multicast range, which no node uses.
+/// The base for encoding nodes that have an IPv6 underlay address. Outer addresses are passed as 32 bits, so
+/// such a node is passed as this value plus its index. The value is in the IPv4 multicast range, which no
+/// node uses.
 pub const IPV6_NODE: u32 = 0xe000_0000;
 
 #[inline(always)]
@@ -165,7 +166,7 @@ pub fn route<A: Family>(skb: &mut Skb, source_be: A, destination_be: A) -> u32 {
     let size = size_of::<FibLookup>() as i32;
     // SAFETY: `size` is the size of `params`.
     let result = unsafe { bpf_fib_lookup(skb.raw().cast(), &mut params, size, 0) };
-    // The redirect resolves an unknown neighbour.
+    // An unresolved neighbour counts as success, because the later redirect resolves it.
     if result == i64::from(BPF_FIB_LKUP_RET_SUCCESS) || result == i64::from(BPF_FIB_LKUP_RET_NO_NEIGH) {
         params.ifindex
     } else {
@@ -186,7 +187,8 @@ pub fn leads_to_container<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> boo
 #[inline(always)]
 pub fn to_remote_node(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     if remote == UNREACHABLE_NODE {
-        // The key will arrive soon, so drop silently and let the sender retry.
+        // The node's tunnel has no key yet. The key will arrive soon, so drop silently and let the sender
+        // retry.
         return drop(DropReason::NoTunnel);
     }
     skb.set_cb(3, vni);

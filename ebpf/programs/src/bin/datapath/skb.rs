@@ -58,14 +58,15 @@ impl Skb {
         u16::from_be(unsafe { (*self.0).protocol } as u16)
     }
 
-    /// Returns 0 for a frame without a tag, or with only a priority.
+    /// Returns the frame's VLAN ID, or 0 if it is untagged or only priority-tagged.
     #[inline(always)]
     pub fn vlan_id(&self) -> u32 {
         unsafe { (*self.0).vlan_present * ((*self.0).vlan_tci & 0xfff) }
     }
 
-    /// Prepends an Ethernet header with zero addresses. The stack skips that header if the packet passes
-    /// (Linux commit 84316ca4e100), and a redirect to a device without such headers removes it.
+    /// Prepends an Ethernet header with zero addresses. If the packet goes on to the network stack, the stack
+    /// skips that header (Linux commit 84316ca4e100). A redirect to a device without Ethernet headers removes
+    /// it.
     #[inline(always)]
     pub fn push_ethernet(&mut self) -> Result<(), AccessError> {
         check(unsafe { bpf_skb_change_head(self.0, L3 as u32, 0) })?;
@@ -109,8 +110,8 @@ impl Skb {
         }
     }
 
-    /// Returns a pointer if the bytes are in the linear data, as headers usually are. This avoids a helper
-    /// call, which is costly, especially with Spectre mitigations.
+    /// Returns a pointer to the packet's bytes at `offset`, if they are in the linear data, as headers
+    /// usually are. This avoids a helper call, which is costly, especially with Spectre mitigations.
     #[inline(always)]
     fn direct_access<T>(&self, offset: usize) -> Option<*const T> {
         let (begin, end) = unsafe { ((*self.0).data as usize, (*self.0).data_end as usize) };
@@ -222,8 +223,9 @@ impl Packet for Skb {
         self.replace_by_difference(field, from, to, flags)
     }
 
-    /// Updating the transport checksum also adjusted `skb->csum`, which is right only for IPv4.
-    /// BPF_F_RECOMPUTE_CSUM compensates for that. BPF_F_IPV6 would avoid both steps, but needs Linux 6.16.
+    /// Writes the address with BPF_F_RECOMPUTE_CSUM. The earlier update of the transport checksum also
+    /// adjusted `skb->csum`, which is right only for IPv4, and this flag undoes that. BPF_F_IPV6 would avoid
+    /// both steps, but needs Linux 6.16.
     #[inline(always)]
     fn replace_ipv6_address(&mut self, offset: usize, to: &Address) -> Result<(), AccessError> {
         let from = to.words_be.as_ptr().cast();

@@ -26,7 +26,7 @@ use crate::maps::{LOCAL_ADDRESSES, PUBLISHED, is_host_placeholder, mesh_address_
 /// Each socket's original destinations.
 #[btf_map]
 static DIALED: SkStorage<DialedValue> = SkStorage::new();
-/// SO_NETNS_COOKIE of the node's namespace.
+/// The cookie that identifies the node's network namespace (SO_NETNS_COOKIE).
 #[unsafe(no_mangle)]
 static NODE_COOKIE: Global<u64> = Global::new(0);
 

@@ -11,7 +11,8 @@ use crate::send::{IPV6_NODE, out_by_tunnel};
 use crate::skb::Skb;
 use crate::verdict::{Code, TO_TUNNEL, UNDECIDED, drop};
 
-/// Size of `bpf_tunnel_key` before its local address was added: accepted by every kernel.
+/// The size that `bpf_tunnel_key` had before Linux added the local address field. Every kernel accepts this
+/// size.
 const TUNNEL_KEY_SIZE: u32 = 28;
 
 /// Transmits the packet if `code` is [`TO_TUNNEL`].

@@ -24,7 +24,8 @@ use crate::{allowed, arp, echo, flows, mesh, neighbour, passed, reply};
 /// The offset of the UDP payload in an IP packet without options.
 const FOREIGN_PAYLOAD: usize = 20 + 8;
 
-/// Packets that are not for a published port usually pass to the stack.
+/// Handles one packet from an uplink. Packets that are not for a published port usually pass to the network
+/// stack.
 #[inline(always)]
 pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if skb.is_for_another_host() {
@@ -69,7 +70,8 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     scratch.flags = if ingress != 0 { u32::from(FLOW_INGRESS) } else { 0 };
     scratch.dedicated = own.flags & OWN_DEDICATED;
     scratch.return_path = RETURN_PLAIN;
-    // All fragments from clients use network 0, because later fragments have no port to find the network by.
+    // Track fragments from clients under network 0. The real network depends on the port, and later fragments
+    // have no port.
     scratch.network = 0;
     let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(scratch);
     let is_published = known && mesh::look_up(scratch);
@@ -110,7 +112,8 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     mesh::forward(skb, scratch)
 }
 
-/// Whether the packet has the port and size of a source address test (see `FOREIGN_MAGIC`).
+/// Whether the packet has the port and size of a test datagram that checks whether nodes can send with each
+/// other's source addresses (see `FOREIGN_MAGIC`).
 #[inline(always)]
 fn is_probe<A: Family>(scratch: &Scratch<A>) -> bool {
     let headers = &scratch.headers;
@@ -120,8 +123,9 @@ fn is_probe<A: Family>(scratch: &Scratch<A>) -> bool {
         && usize::from(headers.length) == FOREIGN_LENGTH
 }
 
-/// Queues a source address test for user space, and leaves other packets undecided. A packet socket would
-/// clone every packet, which breaks up the GSO packets of tunnels.
+/// Queues a test datagram (see [`is_probe`]) for user space, and leaves other packets undecided. User space
+/// does not use a packet socket instead, because that would clone every packet, which breaks up the GSO
+/// packets of tunnels.
 #[inline(never)]
 fn capture_foreign(skb: &Skb) -> Code {
     if let Ok(packet) = skb.load::<FOREIGN_LENGTH>(L3)

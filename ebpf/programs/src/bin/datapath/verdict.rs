@@ -7,7 +7,7 @@ use skep_ebpf_common::{DropReason, VERDICT_DROP, VERDICT_PASS, VERDICT_REDIRECT}
 use crate::maps::{COUNTERS, DROPS};
 use crate::skb::Skb;
 
-/// An outcome as a plain number, so that it can cross a call between subprograms.
+/// The verdict on a packet. It is a plain number, so that one eBPF function can return it to another.
 pub type Code = u32;
 
 /// Pass the packet to the interface's other programs and to the node's stack.
@@ -23,10 +23,10 @@ const DROP: Code = 0x100;
 const REPLIED: Code = 0x200;
 const REFUSE: Code = 0x400;
 
-/// The value of `cb[3]` if a dropped packet's buffer was reused for a reply.
+/// The value of `skb->cb[3]` if a refused packet was rewritten into a reply and sent back.
 pub const REPLY_SENT: u32 = 1;
 
-/// Bits of a code that hold the reason.
+/// The mask of the bits in a [`Code`] that hold the drop reason.
 const REASON: Code = 0x3f;
 
 #[inline(always)]
@@ -52,8 +52,8 @@ pub const fn refuse(reason: DropReason) -> Code {
     REFUSE | reason as u32
 }
 
-/// Drops the packet with an ICMP error from `scratch.icmp_source_be` that reports `scratch.mtu`. The error is
-/// sent at the end of the program.
+/// The verdict that drops the packet and answers with an ICMP "packet too big" error. The error has the
+/// source `scratch.icmp_source_be` and reports `scratch.mtu`. It is sent at the end of the program.
 pub const TOO_BIG: Code = 0x800 | DropReason::TooBig as u32;
 
 /// Whether `code` came from [`refuse`].

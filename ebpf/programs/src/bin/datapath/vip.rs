@@ -18,8 +18,8 @@ use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, drop, refuse};
 use crate::{flows, reply};
 
-/// How many backends are tried before the client is refused. Retries are needed only while nodes are dead or
-/// silent.
+/// How many backends are tried before the client is refused. Retries are needed only while a node or its
+/// agent is down.
 const MAX_ATTEMPTS: u32 = 8;
 
 /// Handles a container's packet to a VIP of its network. `backends` is the VIP's number of backends.
@@ -159,8 +159,8 @@ fn endpoint<A: Family>(scratch: &Scratch<A>, address_be: A) -> Option<&'static E
     unsafe { ENDPOINTS.get(endpoint_key(scratch.network, address_be)) }
 }
 
-/// Whether the task accepts new flows. For UDP, a task on a silent node does too, because the datagram may
-/// belong to an existing flow.
+/// Whether the task accepts new flows. For UDP, this is also true if the agent on the task's node is down,
+/// because the datagram may belong to an existing flow.
 #[inline(always)]
 fn is_serving<A: Family>(scratch: &Scratch<A>, task_be: A) -> bool {
     let Some(endpoint) = endpoint(scratch, task_be) else {
@@ -174,8 +174,8 @@ fn is_serving<A: Family>(scratch: &Scratch<A>, task_be: A) -> bool {
     endpoint.flags & ENDPOINT_SERVING != 0 && !away
 }
 
-/// Selects a backend by hash. Skips dead nodes, and uses silent nodes as a fallback. Returns zero if no
-/// backend is found.
+/// Selects a backend by hash. Skips dead nodes, and uses nodes whose agent is down only as a fallback.
+/// Returns zero if no backend is found.
 #[inline(always)]
 fn pick<A: Family>(scratch: &mut Scratch<A>, backends: u32) -> A {
     let from = scratch.headers.tuple;
@@ -194,7 +194,8 @@ fn pick<A: Family>(scratch: &mut Scratch<A>, backends: u32) -> A {
         slot,
         vip: from.destination_be.address(),
     };
-    // The fallback is stored in the map, so that the verifier does not track it through the loop.
+    // Keep the fallback backend in `scratch`, not in a local variable, so that the verifier does not track it
+    // through the loop.
     scratch.to.destination_be = A::default();
     for _ in 0..MAX_ATTEMPTS {
         key.slot = slot;

@@ -49,7 +49,8 @@ fn run<A: Family>(context: &TcContext) -> i32 {
     action(&skb)
 }
 
-/// The tc action that the calling program would have returned.
+/// Returns the tc action for the packet's verdict. The sampling program must return it on behalf of the
+/// forwarding program that tail-called it.
 #[inline(always)]
 pub fn action(skb: &Skb) -> i32 {
     match skb.cb(0) {
@@ -60,8 +61,8 @@ pub fn action(skb: &Skb) -> i32 {
     }
 }
 
-/// Whether this node reports the packet, so that it is reported only once. A container's node reports its
-/// packets. The task's node reports packets to a published port.
+/// Whether this node is the one to report the packet. Only one node does: a container's packets are reported
+/// by its node, and packets to a published port by the task's node.
 #[inline(always)]
 fn is_ours<A: Family>(scratch: &Scratch<A>) -> bool {
     scratch.return_path == RETURN_PEER || (scratch.return_path != 0 && !scratch.to.destination_be.is_none())
@@ -102,8 +103,8 @@ fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropp
     let _result = SAMPLES.output::<Sample>(&sample, u64::from(BPF_RB_NO_WAKEUP));
 }
 
-/// Clears the fields that the next packet may leave unset. As a result, only the first samples of a
-/// `skep flows` run can contain stale data.
+/// Clears the fields of `scratch` that the next packet may leave unset, so that its sample does not show this
+/// packet's values. Only the first samples of a `skep flows` run can still contain stale data.
 #[inline(always)]
 pub fn forget<A: Family>(scratch: &mut Scratch<A>) {
     scratch.headers.l4 = 0;

@@ -28,7 +28,7 @@ fn observers_of(node: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     others.into_iter().map(|(_, other)| other).collect()
 }
 
-/// Finalizer of SplitMix64.
+/// Hashes a number with the finalizer of SplitMix64.
 fn mix(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-/// The minimum timeout tolerates several lost probes in a row, or a stall of 300 ms. It is close to the lease
-/// duration, because after a failover, packets still go to the dead node's tasks until that node is marked as
-/// dead.
+/// The shortest timeout. It tolerates several lost probes in a row, or a stall of 300 ms. It is kept close to
+/// the duration of a floating IP's lease: after a failover, packets still go to the dead node's tasks until
+/// that node is marked as dead.
 pub const MIN_TIMEOUT: Duration = Duration::from_millis(450);
-/// Keeps the detection time below one second, including the vote.
+/// The longest timeout. It keeps the detection time below one second, including the vote.
 pub const MAX_TIMEOUT: Duration = Duration::from_millis(750);
 
-/// The mean and deviation of the interval between acknowledgements, smoothed like TCP's round-trip time (RFC
-/// 6298).
+/// A timeout that adapts to the interval between a peer's acknowledgements. It tracks the interval's mean and
+/// deviation, smoothed like TCP's round-trip time (RFC 6298).
 #[derive(Clone, Copy, Debug)]
 pub struct AdaptiveTimeout {
     mean: Duration,
@@ -19,7 +19,7 @@ pub struct AdaptiveTimeout {
 }
 
 impl AdaptiveTimeout {
-    /// `interval` is the expected time between acknowledgements.
+    /// Creates the timeout. `interval` is the expected time between acknowledgements.
     pub fn new(interval: Duration) -> Self {
         Self {
             mean: interval,

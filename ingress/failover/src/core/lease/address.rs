@@ -14,9 +14,10 @@ use crate::core::lease_status::{LeaseStatus, Reason};
 use crate::core::message::{Claim, ClaimResponse, Part, Tenure, Verdict};
 use crate::core::probe_spec::Lease;
 
-/// The interval between the three transmissions of a release.
+/// The interval at which a release message is repeated. It is sent three times in all.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(20);
-/// A configuration with more owners is distributed only by the managers.
+/// The max number of owners in a configuration that nodes pass to each other. A larger configuration comes
+/// only from the managers.
 const MAX_GOSSIPED_OWNERS: usize = 128;
 
 #[derive(Debug)]
@@ -76,12 +77,13 @@ impl Address {
         self.owner.until()
     }
 
-    /// Whether this node has offered the address to `node` since its last renewal.
+    /// Whether this node has offered the address to `node` since it last renewed its own lease.
     pub fn has_handed_to(&self, node: u32) -> bool {
         self.owner.has_handed_to(node)
     }
 
-    /// Returns `None` if this node is not the holder, or is transferring the address.
+    /// Returns this node's tenure as the holder. `None` if it is not the holder, or is transferring the
+    /// address.
     pub fn own_tenure(&self) -> Option<Tenure> {
         let holds = self.owner.until().is_some() && self.owner.outgoing.is_none();
         holds.then(|| self.holder_state.tenure())
@@ -176,7 +178,8 @@ impl Address {
                 let is_better = is_better(&self.lease, to, self.me);
                 if response.holder == Some(to) || (is_better && self.owner.defers(now)) {
                     self.suspend_campaign(now + left, now);
-                    // The release makes the other node retry at once.
+                    // Tell the other node that this node has stepped back, so that it retries its claim at
+                    // once.
                     self.send_release(to, self.owner.number);
                 }
             }
@@ -205,7 +208,7 @@ impl Address {
             {
                 self.owner.back_off_from(previous_holder, now);
             }
-            // The new term exceeds every term that the majority has seen.
+            // Choose a term that is higher than any term that the granting observers have reported.
             let term = self.holder_state.term.max(self.owner.seen_term).saturating_add(1);
             self.holder_state
                 .begin(self.me, term, handed_by, context.environment.unix_ms(), now);
@@ -216,7 +219,7 @@ impl Address {
         }
     }
 
-    /// Suspends this node's campaign if `from` is a higher-ranked candidate.
+    /// Stops claiming the address for a while if `from` is a higher-ranked candidate.
     fn defer_to(&mut self, from: u32, now: Duration) {
         let is_candidate = self.owner.until().is_none() && self.owner.incoming.is_none();
         if is_candidate && is_better(&self.lease, from, self.me) && self.owner.defers(now) {
@@ -224,7 +227,7 @@ impl Address {
         }
     }
 
-    /// Releases this node's grants, and delays its next claim.
+    /// Releases the grants that this node has received, and delays its next claim.
     fn suspend_campaign(&mut self, until: Duration, now: Duration) {
         self.owner.free_at = until;
         self.owner.incoming = None;
@@ -258,7 +261,7 @@ impl Address {
             if !is_transferee {
                 self.broadcast_release(now);
             }
-            // Forget the current holder, so that the winner is accepted regardless of its term.
+            // Forget the recorded holder, so that `from` is accepted as the holder regardless of its term.
             self.holder_state.holder = None;
         }
         let before = self.holder_state.status();
@@ -330,8 +333,8 @@ impl Address {
         self.releasing = Some((number, 2, now + RELEASE_INTERVAL));
     }
 
-    /// The recipients of claims: the observers, which vote, the owners, which must wait, and the previous
-    /// holder, which must step down.
+    /// Returns the nodes to which claims are sent. The observers vote on a claim. The other possible owners
+    /// learn that they must wait, and the previous holder that it must step down.
     fn recipients(&self) -> BTreeSet<u32> {
         let lease = &self.lease;
         let previous_holder = self.holder_state.tenure().previous;

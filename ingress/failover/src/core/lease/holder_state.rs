@@ -8,7 +8,7 @@ use crate::core::message::Tenure;
 
 #[derive(Clone, Debug)]
 pub struct HolderState {
-    /// The latest known term.
+    /// The latest known term. The term rises with each change of holder.
     pub term: u64,
     pub holder: Option<u32>,
     since_unix_ms: u64,
@@ -48,8 +48,9 @@ impl HolderState {
         }
     }
 
-    /// Records a holder's announcement. Returns `false` if another holder has the same or a later term. Terms
-    /// only decide between concurrent holders, because a restart of the majority can reset them.
+    /// Records a node's announcement that it holds the address. Returns `false` if another holder has the
+    /// same or a later term. Terms are compared only while another holder is known, because they can start
+    /// over when a majority of the observers restarts.
     pub fn learn(&mut self, node: u32, tenure: &Tenure, now: Duration) -> bool {
         let other = self.holder.is_some_and(|holder| holder != node);
         if other && tenure.term <= self.term {

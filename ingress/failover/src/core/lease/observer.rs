@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::core::message::{Claim, Verdict};
 
-/// How long an observer is bound by a grant.
+/// The duration of a grant. During this time, the observer denies the claims of other nodes.
 pub const LEASE: Duration = Duration::from_millis(400);
 
 #[derive(Debug)]
 pub struct Observer {
-    /// When the agent started. Earlier grants are lost.
+    /// When the agent started. Grants from before that time are forgotten.
     started: Duration,
     /// When this node became an observer.
     appointed: Duration,
@@ -23,10 +23,11 @@ struct Grant {
     until: Duration,
     /// The number of the latest granted claim.
     number: u64,
-    /// The holder that transferred the grant. It may take the grant back until the target claims it.
+    /// The holder that transferred this grant to another node. It may take the grant back until that node
+    /// claims it.
     reserved_by: Option<u32>,
-    /// The previous holder, whose lease may still run. If the target releases the grant early, it returns to
-    /// that holder.
+    /// The previous holder, whose lease may still be valid. If the new node releases the grant early, the
+    /// grant returns to the previous holder.
     predecessor: Option<Predecessor>,
 }
 
@@ -49,9 +50,10 @@ impl Observer {
         self.appointed = now;
     }
 
-    /// Grants or denies a claim. `is_owner` means that the claimant may hold the address. `is_one_of_two`
-    /// means that there are only two observers. In that case, the holder need not wait after this node's
-    /// restart, because any forgotten grant belonged to one of the two nodes.
+    /// Grants or denies a claim. `is_owner` means that the claimant may hold the address.
+    ///
+    /// `is_one_of_two` means that there are only two observers. The current holder's claim is then granted
+    /// even right after this node's restart, because any forgotten grant belonged to one of the two nodes.
     pub fn decide(
         &mut self,
         from: u32,
@@ -100,7 +102,7 @@ impl Observer {
             return;
         };
         let is_own = grant.to == from && grant.number <= number;
-        // The target of an earlier transfer has not claimed the grant.
+        // `from` has transferred the grant before, but the receiving node has not claimed it yet.
         let is_reserved = grant.reserved_by == Some(from);
         if (is_own || is_reserved) && now < grant.until {
             let previous = Predecessor {
@@ -121,7 +123,7 @@ impl Observer {
         }
     }
 
-    /// Releases the grant that `from` got for claims up to `number`.
+    /// Releases the grant of `from`, if it was given for a claim with a number up to `number`.
     pub fn release(&mut self, from: u32, number: u64, now: Duration) {
         let Some(mut grant) = self.grant else { return };
         let predecessor = grant

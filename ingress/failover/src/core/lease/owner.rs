@@ -9,25 +9,26 @@ use super::observer::LEASE;
 use crate::core::detector::FailureDetector;
 use crate::core::probe_spec::Lease;
 
-/// A holder stops holding this long before its grants end. That allows for clock drift, and for the time to
-/// update the kernel.
+/// The safety margin by which a holder gives up the address before its grants expire. It allows for clock
+/// drift, and for the time to update the kernel.
 pub const MARGIN: Duration = Duration::from_millis(20);
 /// How often the holder renews its lease. The lease survives several lost claims in a row.
 pub const RENEW_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a candidate repeats its claim.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(25);
-/// A candidate's extra delay for each higher-ranked owner that is not suspected.
+/// How much longer a candidate waits before claiming, for each higher-ranked owner that seems to be alive.
 pub const RANK_WAIT: Duration = Duration::from_millis(60);
-/// How long a higher-ranked owner must respond before it gets the address back.
+/// How long a higher-ranked owner must have been responding to probes before it gets the address back.
 pub const FAILBACK_DELAY: Duration = Duration::from_secs(5);
-/// How long the holder waits for the target of a transfer. It then renews its own lease before that expires.
+/// How long the holder waits for another node to accept a transfer. After that, it renews its own lease
+/// before it expires.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
-/// A voluntary transfer starts only if this much of the lease remains.
+/// The minimum time that must remain of the lease for the holder to start a voluntary transfer.
 const MIN_REMAINING_LEASE: Duration = Duration::from_millis(250);
-/// How long an owner gets no transfer after it has refused or released the address.
+/// How long the address is not offered to a node after that node has refused or released it.
 const TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
-/// A candidate defers to higher-ranked candidates for this long in each `DEFER_PERIOD`. It competes for the
-/// rest of the period, because they may be unable to reach a majority.
+/// How long a candidate lets higher-ranked candidates go first, within each `DEFER_PERIOD`. For the rest of
+/// the period it competes with them, because they may be unable to reach a majority.
 const DEFER_TIME: Duration = Duration::from_millis(200);
 const DEFER_PERIOD: Duration = Duration::from_millis(800);
 /// The max number of claims to remember. It covers all claims that can be sent during one lease.
@@ -48,8 +49,8 @@ pub struct Owner {
     pub free_at: Duration,
     pub outgoing: Option<OutgoingTransfer>,
     pub incoming: Option<IncomingTransfer>,
-    /// The targets of transfers since the last renewal. Any of them may hold the address, even if its
-    /// transfer seemed to fail.
+    /// The nodes to which this node has offered the address since its last renewal. Any of them may hold the
+    /// address, even if the transfer seemed to fail.
     handed_to: BTreeSet<u32>,
     /// Whether this node has announced that it is the holder.
     pub is_announced: bool,
@@ -87,7 +88,7 @@ pub enum Decision {
 }
 
 impl Owner {
-    /// `free_at` is the time by which any existing lease has expired.
+    /// Creates the state. `free_at` is the time by which any existing lease will have expired.
     pub fn new(free_at: Duration) -> Self {
         Self {
             free_at,
@@ -164,7 +165,7 @@ impl Owner {
         now.saturating_sub(since).as_millis() % DEFER_PERIOD.as_millis() < DEFER_TIME.as_millis()
     }
 
-    /// Resets the campaign, because the address has a holder.
+    /// Resets the timer for deferring to higher-ranked candidates, because the address has a holder.
     pub fn end_candidacy(&mut self) {
         self.defers_since = None;
     }
@@ -212,7 +213,7 @@ impl Owner {
         self.backoffs.insert(node, now + TRANSFER_BACKOFF);
     }
 
-    /// Delays this node's campaign until at least `lapse`.
+    /// Delays this node's next claim until at least `lapse`.
     pub fn wait_until(&mut self, lapse: Duration) {
         self.free_at = self.free_at.max(lapse);
     }
@@ -221,7 +222,7 @@ impl Owner {
         self.backoffs.clear();
     }
 
-    /// Whether the lease would outlast a failed transfer.
+    /// Whether enough of the lease remains to try a transfer and still renew the lease if the transfer fails.
     pub fn may_transfer(&self, now: Duration) -> bool {
         self.until.is_some_and(|until| now + MIN_REMAINING_LEASE <= until)
     }
@@ -259,8 +260,8 @@ impl Owner {
         }
     }
 
-    /// When this candidate may claim; `None` if it is not an owner. It does not wait for `lapsed`, the node
-    /// that has just lost the address.
+    /// Returns when this node may claim the address, or `None` if it is not an owner. It first waits for the
+    /// higher-ranked owners, except for `lapsed`, the node that has just lost the address.
     pub fn candidate_at(
         &self,
         lease: &Lease,

@@ -26,7 +26,8 @@ pub enum Part {
     Claim(Claim),
     /// An observer's response to a claim.
     ClaimResponse(ClaimResponse),
-    /// The holder offers the address to `to`, and gives up its claims up to `number`.
+    /// The holder offers the address to the node `to`. It gives up its own claims with numbers up to
+    /// `number`.
     Transfer { index: u32, number: u64, to: u32 },
     /// The sender declines a transfer.
     Refuse { index: u32 },
@@ -34,14 +35,14 @@ pub enum Part {
     Release { index: u32, number: u64 },
     /// The sender holds the address.
     Holder { index: u32, tenure: Tenure },
-    /// The managers' configuration, for a node with an older epoch.
+    /// The managers' configuration of a lease. It is sent to a node whose configuration has an older epoch.
     Config(Lease),
 }
 
 /// The period during which one node holds an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tenure {
-    /// Rises with each change of holder.
+    /// The term number, which rises with each change of holder.
     pub term: u64,
     pub since_unix_ms: u64,
     pub previous: Option<u32>,
@@ -54,11 +55,11 @@ pub struct Claim {
     pub epoch: u64,
     /// The fingerprint of the sender's set of observers. Majorities of different sets may not overlap.
     pub observers: u64,
-    /// Rises with each of the sender's claims.
+    /// The claim's number, which rises with each of the sender's claims.
     pub number: u64,
-    /// The sender has an unexpired grant from the receiver.
+    /// Whether the sender has an unexpired grant from the receiver.
     pub renews: bool,
-    /// Set if the sender already holds the address.
+    /// The sender's tenure, if it already holds the address.
     pub tenure: Option<Tenure>,
 }
 
@@ -78,8 +79,8 @@ pub struct ClaimResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Granted,
-    /// The grant belongs to the node `to` for the remaining time `left`. If `to` is `None`, the observer
-    /// cannot grant the claim yet.
+    /// The claim is denied, because the node `to` has the grant for the remaining time `left`. If `to` is
+    /// `None`, no node is known to have it, but the observer cannot grant the claim yet.
     Denied {
         to: Option<u32>,
         left: Duration,

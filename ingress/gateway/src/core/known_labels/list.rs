@@ -19,8 +19,8 @@ pub enum Support {
     Yes,
     /// The label does less than in Traefik, or nothing. The difference is harmless.
     Partly,
-    /// A router, service or middleware with this label is closed or not served, because it would not do what
-    /// its owner wants.
+    /// The label is not supported. A router, service or middleware that has it is disabled, because it would
+    /// not do what the user intended.
     No,
     /// A label of Traefik v1. Users are shown what to write instead.
     V1,

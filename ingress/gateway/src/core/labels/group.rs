@@ -16,7 +16,7 @@ pub struct GroupedLabels {
     pub routers: Vec<LabelGroup>,
     pub services: Vec<LabelGroup>,
     pub middlewares: Vec<Arc<MiddlewareSpec>>,
-    /// Whether there is a `skep.http.*` label other than those of middlewares.
+    /// Whether the service has a `skep.http.*` label that does not define a middleware.
     pub has_skep_labels: bool,
     pub problems: Vec<Problem>,
 }
@@ -24,7 +24,7 @@ pub struct GroupedLabels {
 /// The labels of one router, service or middleware.
 #[derive(Clone, Debug, Default)]
 pub struct LabelGroup {
-    /// The name as the first label spells it.
+    /// The name of the router, service or middleware, as spelled in its first label.
     pub name: String,
     /// The common prefix of the labels, such as `traefik.http.routers.web`.
     pub label: String,

@@ -18,15 +18,16 @@ pub struct RouterSpec {
     pub text: String,
     /// The compiled rule, or the error in `text`.
     pub rule: Result<Rule, String>,
-    /// The highest priority among the matching routers wins.
+    /// The router's priority. If several routers match a request, the highest priority wins.
     pub priority: i64,
     pub entry_points: Vec<String>,
     pub middlewares: Vec<String>,
     pub service: ServiceRef,
     pub tls: Option<TlsSpec>,
-    /// Set if the router cannot do what its labels ask for. Holds the reason.
+    /// The reason why the router cannot do what its labels ask for, if any.
     pub refused: Option<String>,
-    /// Set if a mistake in the labels makes it unclear which requests the router was meant to match.
+    /// A guess at the requests that the router was meant to match. It is set only if a mistake in the labels
+    /// makes that unclear.
     pub estimate: Option<Estimate>,
 }
 
@@ -41,7 +42,7 @@ pub struct Estimate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServiceRef {
     Named(String),
-    /// The service has several targets, and the router names none.
+    /// The router names no load balancer (target), and its service defines several.
     Ambiguous,
 }
 
@@ -150,8 +151,8 @@ fn router(
     }
 }
 
-/// Refuses TLS options other than `default`. They are defined in Traefik's files and may demand client
-/// certificates, so ignoring them could open a service.
+/// Returns an error message if the router names TLS options other than `default`. Such options are defined in
+/// Traefik's files and may demand client certificates, so ignoring them could expose a service.
 fn tls_options(options: &Options<'_>) -> Option<String> {
     let name = options
         .text("tls.options")

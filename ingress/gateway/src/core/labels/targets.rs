@@ -7,8 +7,8 @@ use super::group::LabelGroup;
 use super::options::Options;
 use crate::core::problem::{Problem, Severity};
 
-/// A service in Traefik's sense, which routers refer to. One swarm service can have several, with different
-/// ports.
+/// A *target*: what Traefik calls a service, and what routers send requests to. One swarm service can define
+/// several targets, with different ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetSpec {
     pub name: String,
@@ -22,7 +22,7 @@ pub struct TargetSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
     Http,
-    /// The task's certificate is not checked, because the gateway cannot know it.
+    /// HTTPS. The task's certificate is not verified, because the gateway cannot know what to expect.
     Https,
     /// HTTP/2 without TLS.
     H2c,
@@ -78,8 +78,8 @@ fn target(service: &LabelGroup, options: &Options<'_>, port: Option<&str>) -> Re
         return Err(reason.clone());
     }
     let Some(port) = options.text("server.port").or(port) else {
-        // This is not reported as a problem here: each router that uses the target shows the reason in its
-        // state.
+        // A missing port is not reported as a label problem here. Instead, each router that uses the target
+        // shows the reason in its state.
         let reason = format!(
             "its service has no port: write `{}.loadbalancer.server.port=80`, or whichever it is",
             service.label

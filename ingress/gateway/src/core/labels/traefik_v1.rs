@@ -11,8 +11,8 @@ use crate::feed::Labels;
 /// The labels of one route, by key without `traefik.` or `traefik.NAME.`, such as `frontend.rule`.
 type Segment<'a> = BTreeMap<String, &'a str>;
 
-/// Returns a problem that suggests the current labels, or `None` if the service has no Traefik v1 label.
-/// `service` is the normalized name.
+/// Returns a problem report that suggests replacements for a service's Traefik v1 labels, or `None` if it has
+/// none. `service` is the service's normalized name.
 pub fn translate(service: &str, labels: &Labels, has_routers: bool) -> Option<Problem> {
     let mut segments: BTreeMap<String, Segment<'_>> = BTreeMap::new();
     let mut first = None;
@@ -39,7 +39,7 @@ pub fn translate(service: &str, labels: &Labels, has_routers: bool) -> Option<Pr
             "is for Traefik v1, and ignored",
         ));
     }
-    // Top-level values are the defaults for all segments.
+    // Labels without a route name (segment) are the defaults for all named routes.
     let common = segments.get(service).cloned().unwrap_or_default();
     let is_single = segments.len() == 1;
     let mut lines = vec!["traefik.enable=true".to_string()];

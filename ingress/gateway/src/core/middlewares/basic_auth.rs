@@ -26,7 +26,7 @@ struct BasicAuth {
     users: BTreeMap<String, User>,
     challenge: HeaderValue,
     removes_header: bool,
-    /// The header in which the service gets the user's name.
+    /// The request header that passes the authenticated user's name to the service.
     name_header: Option<HeaderName>,
     /// Random keys for the fingerprints of verified passwords.
     keys: [RandomState; 2],
@@ -34,8 +34,8 @@ struct BasicAuth {
 
 struct User {
     hash: Hash,
-    /// The fingerprint of the correct password, once it has been verified. Checking the hash takes
-    /// milliseconds, and browsers send the password with each request.
+    /// A fast hash of the correct password, stored once that password has been verified. It avoids checking
+    /// the slow password hash again, which takes milliseconds. Browsers send the password with each request.
     fingerprint: OnceLock<[u64; 2]>,
 }
 
@@ -82,7 +82,8 @@ impl Middleware for BasicAuth {
             return Flow::Reply(reply.with_header(WWW_AUTHENTICATE, self.challenge.clone()));
         };
         if let Some(header) = &self.name_header {
-            // If the name is not a valid header value, an empty value still replaces the client's own header.
+            // If the user name is not a valid header value, set an empty value, so that any header that the
+            // client sent is still overwritten.
             let value = HeaderValue::from_str(&name).unwrap_or(HeaderValue::from_static(""));
             context.remove_client_headers(|name| name == header.as_str().replace('_', "-"));
             context.edit(HeaderEdit::Set(header.clone(), value));
@@ -112,7 +113,8 @@ impl BasicAuth {
             return true;
         }
         let Some(user) = self.users.get(name) else {
-            // Check some hash anyway, so that timing does not reveal which names exist.
+            // The user is unknown. Check another user's hash anyway, so that timing does not reveal which
+            // names exist.
             if let Some(other) = self.users.values().next() {
                 std::hint::black_box(other.hash.verify(password));
             }

@@ -24,8 +24,8 @@ pub trait Middleware: Debug + Send + Sync {
     /// Changes the response. Called only if this middleware let the request pass.
     fn response(&self, _context: &mut ResponseContext<'_>) {}
 
-    /// Whether the middleware restricts which clients may pass. Its router then matches every spelling of its
-    /// path; see [`path`].
+    /// Whether the middleware restricts which clients may pass. If so, its router also matches other
+    /// spellings of its path, such as `/ADMIN` for `/admin`; see [`path`].
     fn restricts_access(&self) -> bool {
         false
     }
@@ -35,7 +35,7 @@ pub trait Middleware: Debug + Send + Sync {
         false
     }
 
-    /// See [`crate::core::chain::Chain::is_slow`].
+    /// Whether handling this request needs a slow password check. See [`crate::core::chain::Chain::is_slow`].
     fn is_slow(&self, _request: &Request<'_>) -> bool {
         false
     }
@@ -50,7 +50,8 @@ pub trait Middleware: Debug + Send + Sync {
 /// Resolves names from the viewpoint of the service that defines a middleware.
 pub struct Scope<'a> {
     pub hosts: &'a Hosts,
-    /// Maps a name, as in `traefik.http.services.NAME`, to the key for [`crate::core::table::Table::target`].
+    /// Resolves the `NAME` in `traefik.http.services.NAME` to the key that
+    /// [`crate::core::table::Table::target`] expects.
     pub target: &'a dyn Fn(&str) -> Result<String, String>,
 }
 
@@ -58,8 +59,8 @@ pub struct Scope<'a> {
 #[derive(Debug)]
 pub struct BoundMiddleware {
     pub middleware: Arc<dyn Middleware>,
-    /// Identifies what the names resolved to. Two middlewares with equal labels are equivalent only if this
-    /// is equal too.
+    /// A string that identifies the services that the middleware's references resolved to. Two middlewares
+    /// with equal labels are equivalent only if this string is equal too.
     pub resolved_to: String,
     pub warning: Option<String>,
 }
@@ -127,8 +128,9 @@ impl RequestContext<'_> {
         }
     }
 
-    /// As [`RequestContext::set_path`], for the remainder of a client's path. If the remainder is not a clean
-    /// path, as when `/api` is taken from `/api../x`, the client gets 400, as in Traefik.
+    /// Like [`RequestContext::set_path`], for a path that was derived from the client's path, such as by
+    /// stripping a prefix. If the result is not a normalized path, the client gets 400, as in Traefik. An
+    /// example is stripping `/api` from `/api../x`.
     pub fn set_checked_path(&mut self, rest: &str) -> Flow {
         let rest = if rest.starts_with('/') {
             Cow::Borrowed(rest)
@@ -145,8 +147,8 @@ impl RequestContext<'_> {
         self.changes.headers.push(edit);
     }
 
-    /// Removes the client's headers whose names the service trusts to identify the client. Names with
-    /// underscores count too, because CGI programs read `Remote_User` as `Remote-User`.
+    /// Removes the headers that the service trusts to identify the user, if the client sent them itself.
+    /// Names with underscores count too, because CGI programs read `Remote_User` as `Remote-User`.
     pub fn remove_client_headers(&mut self, is_trusted_name: impl Fn(&str) -> bool) {
         let headers = self.headers();
         let names = headers

@@ -31,7 +31,7 @@ const HOP_BY_HOP_HEADERS: [HeaderName; 9] = [
 #[derive(Clone, Debug)]
 struct ForwardAuth {
     address: Uri,
-    /// See [`Subrequest::host`].
+    /// What the authentication service's host name resolves to in the swarm. See [`Subrequest::host`].
     host: Option<Arc<Host>>,
     /// The request headers that are sent to the authentication service. If empty, all are sent.
     request_headers: Vec<HeaderName>,

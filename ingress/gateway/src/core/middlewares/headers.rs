@@ -41,7 +41,8 @@ const VALUE_OPTIONS: [(&str, HeaderName); 6] = [
     ("customframeoptionsvalue", header::X_FRAME_OPTIONS),
 ];
 
-/// Boolean options that set a header, as (option, overriding option, header, default value).
+/// The boolean options that set a header. Each entry has the option, another option that overrides the
+/// header's value, the header, and its default value.
 const FLAG_OPTIONS: [(&str, &str, HeaderName, &str); 3] = [
     (
         "framedeny",

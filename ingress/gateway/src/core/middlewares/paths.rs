@@ -122,7 +122,7 @@ impl Middleware for ReplacePathRegex {
         }
         add_header(context, REPLACED_PATH, &old);
         let new = self.regex.replace_all(&old, self.replacement.as_str());
-        // `?` belongs to the path here, as in Traefik.
+        // As in Traefik, a `?` in the new path does not start a query, so encode it.
         context.set_checked_path(&new.replace('?', "%3F"))
     }
 }

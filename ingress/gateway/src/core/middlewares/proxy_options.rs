@@ -21,7 +21,8 @@ enum ProxyOption {
     Noop,
 }
 
-/// As in Traefik, `compress=false` turns compression off, whatever its options say.
+/// Builds the `compress` middleware. As in Traefik, `compress=false` turns compression off, whatever the
+/// other options say.
 pub fn compress(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
     let is_off = options
         .bare_value()

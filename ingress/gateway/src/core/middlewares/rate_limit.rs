@@ -17,8 +17,8 @@ use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::settings::Settings;
 
-/// The buckets are split into this many maps, so that requests of different sources seldom wait for each
-/// other.
+/// The number of maps over which the token buckets are spread, so that requests of different sources seldom
+/// wait for the same lock.
 const SHARDS: usize = 16;
 
 /// Max number of sources that are tracked, across all shards.
@@ -36,7 +36,8 @@ struct RateLimit {
     shards: [Mutex<HashMap<u64, Bucket>>; SHARDS],
 }
 
-/// A token bucket, which fills at the rate up to the burst. Each request takes one token.
+/// A token bucket. It refills at `rate` tokens per second, and holds at most `burst` tokens. Each request
+/// takes one token.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     tokens: f64,
@@ -77,6 +78,8 @@ impl Middleware for RateLimit {
 }
 
 impl RateLimit {
+    /// Takes a token from the bucket of the source `key`.
+    ///
     /// # Errors
     /// If the request exceeds the limit, returns the seconds until the next request is allowed.
     fn take(&self, key: u64, now: Uptime) -> Result<(), f64> {

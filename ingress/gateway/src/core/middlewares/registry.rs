@@ -14,7 +14,7 @@ use crate::feed::Hosts;
 #[derive(Debug, Default)]
 pub struct Registry {
     pub entries: Vec<Entry>,
-    /// Positions in `entries`, by service and by name in lower case.
+    /// The position of each middleware in `entries`, keyed by its service and its lower-case name.
     positions: HashMap<(String, String), usize>,
 }
 
@@ -25,7 +25,8 @@ pub struct Owner<'a> {
     pub service: &'a str,
     /// The service's stack. Empty if it is in none.
     pub stack: &'a str,
-    /// See [`crate::feed::ExposedService::bound_middlewares`].
+    /// The middleware names that must not resolve to another stack. See
+    /// [`crate::feed::ExposedService::bound_middlewares`].
     pub bound_middlewares: &'a [String],
     pub bound_load_balancers: &'a [String],
 }
@@ -44,11 +45,13 @@ pub struct Entry {
     stack: String,
     bound_middlewares: Vec<String>,
     pub spec: Arc<MiddlewareSpec>,
-    /// The middleware as built from its labels alone. The next registry reuses this value.
+    /// The middleware as built from its labels, before any names in them are resolved. It is reused when the
+    /// registry is rebuilt.
     built: Result<Kind, String>,
     /// The middleware with the names in its labels resolved, or the reason why no router can use it.
     pub kind: Result<Kind, String>,
-    /// See [`super::context::BoundMiddleware::resolved_to`].
+    /// Identifies the services that the middleware's references resolved to. See
+    /// [`super::context::BoundMiddleware::resolved_to`].
     pub resolved_to: String,
 }
 
@@ -61,7 +64,8 @@ pub enum Kind {
 
 impl Registry {
     /// Builds the registry. Unchanged middlewares are reused from the previous registry, with their counters
-    /// and caches. `target` resolves a target's name, as used by a given service, to its key.
+    /// and caches. The callback `target` looks up a load balancer's name on behalf of a service, and returns
+    /// its key.
     pub fn new(
         definitions: &[Definition<'_>],
         settings: &Settings,
@@ -123,7 +127,7 @@ impl Entry {
             service: &self.service,
             stack: &self.stack,
             bound_middlewares: &self.bound_middlewares,
-            // An entry has already resolved its load balancer.
+            // This list is not needed, because the entry's load balancer is already resolved.
             bound_load_balancers: &[],
         }
     }

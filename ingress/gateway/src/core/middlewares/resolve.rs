@@ -2,8 +2,9 @@
 //! continues in that service's stack. Last come all other services and the gateway. If several middlewares
 //! match, they must behave alike; otherwise the name is ambiguous.
 //!
-//! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` prefers a service's middleware. A name that
-//! the managers have bound to its stack is never looked up in other stacks.
+//! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` prefers a service's middleware. The
+//! managers can restrict a name to the service's own stack (`bound_middlewares`). Such a name is never looked
+//! up in other stacks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::core::labels::lookup_key;
 /// Max middlewares per router, and max nesting depth of chains.
 const MAX_MIDDLEWARES: usize = 100;
 
-/// The registry positions of middlewares, with all chains expanded, or an error message for users.
+/// The result of a look-up: the positions of the middlewares in the registry, with all chains expanded, or an
+/// error message for users.
 type Resolved = Result<Vec<usize>, String>;
 
 /// Finds middlewares and caches the results, because thousands of routers may name the same middleware.

@@ -74,7 +74,7 @@ impl Source {
 }
 
 impl IpStrategy {
-    /// `name` is the option's full name: `ipstrategy` or `sourcecriterion.ipstrategy`.
+    /// Parses an IP strategy. `name` is the option's full name: `ipstrategy` or `sourcecriterion.ipstrategy`.
     pub fn read(options: &Options<'_>, name: &str) -> Result<IpStrategy, String> {
         if options.text(name).is_some_and(|value| flag(value) == Ok(false)) {
             return Ok(IpStrategy::default());

@@ -75,7 +75,8 @@ impl<'a> Translator<'a> {
             Some('x') if self.take("{") => format!(r"\x{}", self.braced()),
             Some('x') => format!(r"\x{}", self.take_while(2, |byte| byte.is_ascii_hexdigit())),
             Some(letter) if letter.is_alphanumeric() => format!(r"\{letter}"),
-            // The crate would read `\<` and `\>` as word boundaries.
+            // Write any other character as a literal. The `regex` crate would read `\<` and `\>` as word
+            // boundaries.
             Some(other) => literal(other),
             None => r"\".to_string(),
         }
@@ -110,7 +111,7 @@ impl<'a> Translator<'a> {
         Some(class)
     }
 
-    /// One character of a class, or a range of characters.
+    /// Translates one character or one range of characters in a class.
     fn range(&mut self) -> Option<String> {
         let first = self.class_character()?;
         if self.rest.starts_with("-]") || !self.take("-") {
@@ -182,7 +183,8 @@ impl<'a> Translator<'a> {
             .is_some()
     }
 
-    /// Consumes at most `max` bytes that satisfy the predicate. It must not stop inside a character.
+    /// Consumes at most `max` bytes that satisfy the predicate. The caller must ensure that this does not
+    /// split a UTF-8 character.
     fn take_while(&mut self, max: usize, predicate: impl Fn(u8) -> bool) -> &'a str {
         let length = self
             .rest

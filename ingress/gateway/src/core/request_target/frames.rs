@@ -16,7 +16,8 @@ const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
-/// A header block starts with at most two HPACK table size updates and five pseudo-headers.
+/// The max number of leading fields to inspect in a header block. A block starts with at most two HPACK table
+/// size updates and five pseudo-headers.
 const MAX_LEADING_FIELDS: usize = 7;
 
 /// Tracks the frame boundaries of one connection.

@@ -43,7 +43,7 @@ static CODE: Code = {
     Code { counts, bytes }
 };
 
-/// Returns `None` if the input is invalid.
+/// Decodes a Huffman-coded string. Returns `None` if the input is invalid.
 pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len() * 2);
     // `first` is the lowest word with `length` bits, and `index` is its position in `CODE.bytes`.
@@ -64,6 +64,6 @@ pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
             }
         }
     }
-    // The last byte must be padded with one bits.
+    // The last byte must be padded with 1-bits.
     (length < 8 && word == (1 << length) - 1).then_some(decoded)
 }

@@ -27,8 +27,8 @@ pub struct MatchInput<'a> {
 }
 
 impl<'a> MatchInput<'a> {
-    /// Returns `None` if no rule may match the request, because its host is too long or its path is refused
-    /// (see [`crate::core::path::clean`]).
+    /// Normalizes the request's host and path. Returns `None` if no rule may match, because the host is too
+    /// long or the path is refused (see [`crate::core::path::clean`]).
     pub fn new(request: &'a Request<'a>) -> Option<MatchInput<'a>> {
         let host = request.host.trim_start_matches('[').trim_end_matches(']');
         let host = host.strip_suffix('.').unwrap_or(host);
@@ -43,7 +43,7 @@ impl<'a> MatchInput<'a> {
     }
 }
 
-/// The key by which a table finds the rules that a host may match.
+/// A host name or wildcard, under which the routing table indexes a rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HostKey {
     Exact(String),
@@ -60,7 +60,7 @@ pub enum Matcher {
     HostRegexp(Regex),
     Path(RulePath),
     PathPrefix(RulePath),
-    /// Holds the expression and its case-insensitive variant.
+    /// `PathRegexp`, compiled twice: as written, and case-insensitively.
     PathRegexp(Regex, Regex),
     Method(Method),
     Header(HeaderName, String),
@@ -74,11 +74,13 @@ pub enum Matcher {
 #[derive(Debug)]
 pub struct RulePath {
     exact: String,
-    /// See [`path::loosen`].
+    /// The path as the most lenient server would interpret it. See [`path::loosen`].
     loose: String,
 }
 
 impl Matcher {
+    /// Compiles a matcher.
+    ///
     /// # Errors
     /// Returns a message for users if the matcher's values are invalid.
     pub fn new(call: &Call) -> Result<Matcher, String> {
@@ -156,8 +158,8 @@ impl Matcher {
         }
     }
 
-    /// Whether some server may read the path as a matching path. Matchers that are not about the path work as
-    /// in [`Matcher::matches`].
+    /// Whether the request matches if its path is read as the most lenient server would read it. Matchers
+    /// that are not about the path work as in [`Matcher::matches`].
     pub fn matches_loosely(&self, subject: &MatchInput<'_>) -> bool {
         match self {
             Matcher::Path(rule_path) => subject.path.loose() == rule_path.loose,

@@ -40,6 +40,8 @@ pub struct Call {
     pub values: Vec<String>,
 }
 
+/// Parses a rule.
+///
 /// # Errors
 /// Returns a message for users that says what is wrong and where.
 pub fn parse(text: &str) -> Result<Expression, String> {

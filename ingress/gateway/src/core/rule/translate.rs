@@ -10,12 +10,12 @@ pub enum Syntax {
     /// The v3 syntax. Also accepts the v2 forms that have no meaning in v3.
     #[default]
     V3,
-    /// The v2 syntax, in which the value of `HostRegexp` is a name where only `{name:regexp}` is a regular
-    /// expression.
+    /// The v2 syntax. Here, the value of `HostRegexp` is a literal host name, except for parts of the form
+    /// `{name:regexp}`.
     V2,
 }
 
-/// The expressions for a bare `{name}`: `LABEL` in a host name, `SEGMENT` in a path.
+/// The regular expression for a bare `{name}` in a host name. `SEGMENT` is the one for a path.
 const LABEL: &str = "[^.]+";
 const SEGMENT: &str = "[^/]+";
 
@@ -129,8 +129,8 @@ fn pattern(value: &str, default: &str) -> Option<String> {
     Some(pattern)
 }
 
-/// The text before, inside and after the first `{name}` or `{name:regexp}`. Unlike a repetition, a name
-/// begins with a letter.
+/// Splits the text at the first `{name}` or `{name:regexp}`. Returns the text before, inside and after the
+/// braces. A name begins with a letter, which distinguishes it from a repetition such as `{2}`.
 fn next_part(text: &str) -> Option<(&str, &str, &str)> {
     let starts = text.match_indices('{').map(|(at, _)| at);
     let begins_name =

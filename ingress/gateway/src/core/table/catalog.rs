@@ -36,7 +36,7 @@ struct CachedLabels {
 /// A router and its state.
 #[derive(Debug)]
 pub struct RouterStatus {
-    /// The name of the swarm's service.
+    /// The name of the swarm service that defines the router.
     pub service: String,
     /// The service's stack. Empty if it is in none.
     pub stack: String,
@@ -141,8 +141,9 @@ impl Catalog {
         });
     }
 
-    /// Collects all middlewares. A service without a route can still define middlewares for others: with
-    /// Skep's labels, or with Traefik's if the gateway is not strict.
+    /// Collects all middlewares. A service without a route can still define middlewares for other services.
+    /// It can always do so with `skep.http.*` labels. Its `traefik.*` labels count only if the gateway is not
+    /// in strict mode.
     pub fn build_registry(
         &mut self,
         feed: &Feed,
@@ -179,8 +180,8 @@ impl Catalog {
         registry
     }
 
-    /// The ports that a router listens on. A router with TLS accepts only HTTPS. A router without TLS or
-    /// entry points accepts only HTTP, because in Traefik it does not compete with routers that have TLS.
+    /// Returns the ports that a router listens on. A router with TLS accepts only HTTPS. A router with
+    /// neither TLS nor entry points accepts only HTTP, because in Traefik it never competes with TLS routers.
     pub fn ports(&self, spec: &RouterSpec) -> Ports {
         let mut ports = self.settings.ports(&spec.entry_points);
         if spec.tls.is_some() && (ports.http || ports.https) {

@@ -28,7 +28,7 @@ pub struct Route {
     pub origins: Vec<Origin>,
     pub on_http: bool,
     pub on_https: bool,
-    /// Whether the router restricts access or is closed.
+    /// Whether the router restricts access, or responds to every request with 503.
     pub is_guarded: bool,
     /// The route's position among all routes. The lowest position among the matching routes wins.
     pub order: u32,

@@ -30,8 +30,8 @@ impl InvalidRoutes {
         InvalidRoutes(stacks)
     }
 
-    /// Returns the invalid route that may have been meant to get the request instead of `found`, or else
-    /// `found`.
+    /// Returns the route that gets the request. This is `found`, unless an invalid route may have been meant
+    /// to match instead.
     pub fn intercept<'a>(&'a self, found: &'a Route, subject: &MatchInput<'_>) -> &'a Route {
         let invalid = found.origins.iter().find_map(|origin| {
             let mut routes = self.0.get(&origin.stack)?.iter();
@@ -43,7 +43,8 @@ impl InvalidRoutes {
 
 fn overrides(invalid: &Route, origin: &Origin, priority: i64, subject: &MatchInput<'_>) -> bool {
     invalid.spec.estimate.as_ref().is_some_and(|estimate| {
-        // Two services without a stack are related only if they share a host.
+        // If the services have no stack, the invalid router applies only to its own service, or to the hosts
+        // that its rule names.
         let is_related = !origin.stack.is_empty()
             || estimate.rule.hosts().is_some()
             || invalid.origins.iter().any(|own| own.service == origin.service);

@@ -35,7 +35,7 @@ pub struct Linker<'a> {
 }
 
 impl<'a> Linker<'a> {
-    /// Returns the router and its state. A router that is not served is `None`.
+    /// Builds the router, and returns it with its state. The router is `None` if it is not served.
     pub fn link(&mut self, defined: &RouterDefinition<'a>, ports: &Ports) -> (Option<Router>, State) {
         let RouterDefinition {
             owners,
@@ -91,8 +91,10 @@ impl<'a> Linker<'a> {
         (Some(router), closed.map_or(State::Serves, State::Closed))
     }
 
+    /// Resolves the router's middlewares.
+    ///
     /// # Errors
-    /// Returns the reason why the router must stay closed.
+    /// Returns the reason why the router must respond with 503.
     fn middlewares(
         &mut self,
         spec: &RouterSpec,

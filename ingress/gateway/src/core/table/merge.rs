@@ -62,7 +62,8 @@ struct Group<'a> {
 type Definitions<'a> = Vec<(RoutedService<'a>, &'a TargetSpec)>;
 
 impl<'a> Targets<'a> {
-    /// `former` looks up a target of the previous table by key. Unchanged targets are reused.
+    /// Collects and merges the targets of all services. `former` looks up a target of the previous table by
+    /// key, so that unchanged targets are reused.
     pub fn new(served: &[RoutedService<'a>], former: impl Fn(&str) -> Option<Arc<Target>>) -> Targets<'a> {
         let mut names: BTreeMap<String, BTreeMap<&str, Definitions<'a>>> = BTreeMap::new();
         for routed in served {
@@ -102,7 +103,8 @@ impl<'a> Targets<'a> {
         Targets(names.collect())
     }
 
-    /// Resolves a name to the target in the owner's stack, or else to the only target with that name.
+    /// Looks up a target by name, first in the owner's stack. A target in another stack is found only if no
+    /// other target has that name.
     fn find(&self, name: &str, owner: Owner<'_>) -> Result<&Group<'a>, String> {
         let missing = || format!("there is no service `{name}`");
         let stacks = self.0.get(&lookup_key(name)).ok_or_else(missing)?;
@@ -122,6 +124,8 @@ impl<'a> Targets<'a> {
         }
     }
 
+    /// Returns the lookup key of the target that `name` refers to.
+    ///
     /// # Errors
     /// The name is unknown or ambiguous.
     pub fn key(&self, name: &str, owner: Owner<'_>) -> Result<String, String> {
@@ -154,7 +158,7 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// Lists a few names for an error message, because a thousand stacks may use the same name in their labels.
+/// Lists only the first few names for an error message, because the full list may have a thousand entries.
 fn summarize_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     const MAX_NAMES: usize = 3;
     let others = names.len().saturating_sub(MAX_NAMES);

@@ -14,8 +14,9 @@ pub struct Router {
     pub name: String,
     pub chain: Chain,
     pub target: Arc<Target>,
-    /// If set, the router responds with 503, and this is the user-facing reason: a middleware is missing or
-    /// invalid, or the service is unreachable. A router never serves requests without its authentication.
+    /// The reason why the router responds with 503, for users, or `None` if it works. A middleware may be
+    /// missing or invalid, or the service unreachable. A router never serves requests without its
+    /// authentication.
     pub closed: Option<String>,
     pub meter: Arc<Meter>,
 }
@@ -25,7 +26,7 @@ pub struct Router {
 pub struct Target {
     /// The target's name in the labels.
     pub name: String,
-    /// The name of the swarm's service.
+    /// The name of the swarm service that defines the target.
     pub service: String,
     /// The tasks. If there are none, clients get 503.
     pub backends: Vec<Backend>,

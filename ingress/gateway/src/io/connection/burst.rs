@@ -23,7 +23,8 @@ const REQUEST_COST: usize = 4096;
 const HEADER_BYTE_COST: usize = 80;
 /// Each frame counts as this many bytes, so that a burst of over 256 frames needs a permit.
 const FRAME_COST: usize = 256;
-/// A burst of up to this many bytes needs no permit, because it fits into the connection's own reservation.
+/// The largest burst that needs no permit, in bytes of estimated memory. This much fits into the memory that
+/// is already reserved for the connection.
 const MAX_UNTHROTTLED_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Default)]
@@ -57,7 +58,7 @@ impl Burst {
     }
 }
 
-/// Acquires a permit in a separate task, so that no client can hold on to it.
+/// Acquires a permit in a separate async task, so that no client can hold on to it.
 fn acquire_permit(permits: Arc<Semaphore>) -> oneshot::Receiver<()> {
     let (begin, granted) = oneshot::channel();
     tokio::spawn(async move {

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use super::{Connection, Phase, Socket};
 use crate::io::limits::MAX_HEAD_SIZE;
 
-/// How many bytes are read before pingora asks for them. Most request heads fit.
+/// The max number of bytes to read ahead, before pingora asks for them. Most request heads fit into this
+/// size.
 const READ_AHEAD_SIZE: usize = 4096;
 
 const RESPONSE_431: &[u8] =

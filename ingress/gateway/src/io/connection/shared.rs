@@ -26,7 +26,8 @@ pub struct ConnectionState {
     pub tracker: Arc<BodyTracker>,
     window: Mutex<Weak<Reservation>>,
     phase: AtomicU8,
-    /// The time at which the leaky bucket that counts cancelled requests will be empty.
+    /// The state of the leaky bucket that limits cancelled requests: the time at which the bucket will be
+    /// empty.
     cancels_expire_at: Mutex<Instant>,
 }
 
@@ -102,8 +103,8 @@ impl ConnectionState {
     }
 }
 
-/// Stores the shared state in the digest that pingora gives to each request of a connection. The digest is
-/// meant for upstream proxies, which the gateway does not use.
+/// Wraps the shared state in a `ProxyDigest`, which pingora passes to each request of a connection. pingora
+/// intends that type for data about upstream proxies, but the gateway uses none.
 pub fn digest(state: Arc<ConnectionState>) -> ProxyDigest {
     let (response, ()) = http::Response::new(()).into_parts();
     ProxyDigest::new(Box::new(response.into()), Some(Box::new(state)))

@@ -10,9 +10,9 @@ use tokio_rustls::server::TlsStream;
 
 use super::shared::ConnectionState;
 
-/// The maximum time spent reading and discarding a client's remaining bytes.
+/// How long a closing connection keeps reading and discarding what the client still sends.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of bytes to read and discard.
+/// The maximum number of bytes that a closing connection reads and discards.
 const MAX_LINGER_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]

@@ -100,7 +100,7 @@ impl AsyncWrite for Connection {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_write_buffer(context))?;
-        // After that, only TLS can still have buffered bytes.
+        // The write buffer is now empty. Only the TLS layer can still have buffered bytes.
         let Some(Socket::Tls(stream)) = self.socket.as_mut() else {
             return Poll::Ready(Ok(()));
         };

@@ -97,7 +97,8 @@ impl HttpModule for Compression {
         Ok(())
     }
 
-    /// pingora sends the end of the compressed body instead of the trailers.
+    /// Finishes the compressed body when trailers arrive. pingora sends the returned bytes instead of the
+    /// trailers.
     fn response_trailer_filter(&mut self, _: &mut Option<Box<HeaderMap>>) -> Result<Option<Bytes>> {
         self.compress(&[], true)
     }

@@ -35,7 +35,7 @@ pub struct ProxyContext {
     pub router: Option<Arc<Router>>,
     pub run: Option<ChainRun>,
     pub changes: RequestChanges,
-    /// The response to send if the gateway responds itself instead of a task.
+    /// The gateway's own response, if it responds instead of a task.
     pub reply: Option<Reply>,
     /// The task that is currently handling the request, and its address.
     pub upstream: Option<(ActiveRequest, SocketAddr)>,
@@ -77,8 +77,8 @@ impl Default for ProxyContext {
 }
 
 impl ProxyContext {
-    /// The request's target. After a task has failed, the target is looked up again, because that task may
-    /// have been replaced.
+    /// Returns the target (the set of tasks) that the request is sent to. After a task has failed, the target
+    /// is looked up again in `table`, because that task may have been replaced.
     pub fn target<'a>(&'a self, table: &'a Table) -> Option<&'a Arc<Target>> {
         let router = self.router.as_ref()?;
         match self.tried.is_empty() {
@@ -87,6 +87,8 @@ impl ProxyContext {
         }
     }
 
+    /// Checks the size of a response body.
+    ///
     /// # Errors
     ///
     /// A body of this size exceeds the router's limit for responses.

@@ -32,6 +32,8 @@ pub fn plain(status: StatusCode) -> Reply {
     }
 }
 
+/// Sends a reply to the client.
+///
 /// # Errors
 ///
 /// The client has disconnected.

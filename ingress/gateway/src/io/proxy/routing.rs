@@ -109,7 +109,7 @@ impl Gateway {
         }
         match state.table.find(&request) {
             RouteDecision::Router(router) => {
-                // The access log names the router even if it is closed.
+                // Record the router first, so that the access log names it even if it responds with 503.
                 ctx.router = Some(router.clone());
                 match router.closed {
                     Some(_) => Err(plain(StatusCode::SERVICE_UNAVAILABLE)),
@@ -202,7 +202,8 @@ impl Gateway {
         let now = self.started_at.elapsed();
         let mut copy = ProxyContext::default();
         (copy.connection, copy.is_tls) = (ctx.connection.clone(), ctx.is_tls);
-        // The thread owns `check`, because it keeps running even if the request is dropped.
+        // Move the permit `check` into the blocking thread, because the thread keeps running even if the
+        // request is dropped.
         let done = tokio::task::spawn_blocking(move || {
             let host = framing::host(&head.headers);
             let step = moved.next(&request(&head, &host, &copy), now);

@@ -11,7 +11,8 @@ use crate::core::lease::{Context, LEASE};
 use crate::core::lease_status::Reason;
 use crate::core::message::{Claim, Part};
 
-/// The holder's timeout on nodes that receive no claims. These nodes get an announcement once per second.
+/// How long a node that receives no claims remembers the holder without hearing from it. The holder announces
+/// itself to such nodes once per second.
 const HOLDER_TTL: Duration = Duration::from_secs(3);
 /// How often a transfer is resent until its target responds.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(20);
@@ -26,7 +27,8 @@ impl Address {
             self.campaign(context);
             self.deliver_to_self(context);
         }
-        // This node's own grant may just have completed the majority. If so, announce the result at once.
+        // This node also votes on its own claim, and that vote may just have completed the majority. If so,
+        // announce the result at once.
         if self.owner.until().is_some() {
             self.hold(context);
         }
@@ -118,7 +120,8 @@ impl Address {
             number: self.owner.number,
             to,
         };
-        // The target may not know yet that it is an owner.
+        // Send the configuration first, because the receiving node may not know yet that it may hold the
+        // address.
         self.send_config(to);
         self.outbox.push((to, transfer.clone()));
         let observers = self.lease.observers.iter().filter(|observer| **observer != to);
@@ -179,8 +182,8 @@ impl Address {
         }
     }
 
-    /// Sends a claim. With two observers, this node's vote suffices once the other has been silent for
-    /// `silence`.
+    /// Sends a claim. If there are only two observers and the other has not been heard for the duration
+    /// `silence`, this node's own vote is enough.
     fn claim(&mut self, context: &mut Context<'_>, silence: Duration) {
         let now = context.now;
         let lease = &self.lease;

@@ -20,6 +20,8 @@ pub enum Hash {
 }
 
 impl Hash {
+    /// Parses a password hash.
+    ///
     /// # Errors
     /// Returns a message for users if the hash is invalid.
     pub fn new(text: &str) -> Result<Hash, String> {
