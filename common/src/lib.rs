@@ -3,7 +3,7 @@
 //! - Files: [`disk`] and [`checksummed_file`] write files that survive a power failure. [`FileError`] names
 //!   the file in an error.
 //! - Listeners: [`accept()`] accepts connections, and [`limiter`] shares a listener fairly among its clients.
-//! - Async code: [`backoff`], [`blocking`] and [`publish`].
+//! - Async code: [`backoff`], [`blocking`] and [`watch_channel`].
 //! - [`chain`] formats an error with its causes, and [`http`] sends requests over an open connection.
 
 mod accept;
@@ -16,8 +16,8 @@ mod file_error;
 pub mod http;
 pub mod json_lines;
 pub mod limiter;
-pub mod publish;
 mod remove_tree;
+pub mod watch_channel;
 
 pub use accept::{Listener, accept, next_connection};
 pub use error_chain::{chain, chain_without};

@@ -2,13 +2,13 @@
 //! represents an open connection or a pending query. All listeners of the agent use this module.
 //!
 //! In reading order:
-//! - [`core::source`] groups addresses into clients and networks.
-//! - [`core::table`] chooses what to evict when all permits are taken.
+//! - [`core::client_address`] groups addresses into clients and networks.
+//! - [`core::eviction`] chooses what to evict when all permits are taken.
 //! - [`FairLimiter`] applies these rules to async tasks, which end when their permit is evicted.
 
 pub(crate) mod core;
 mod io;
 
-pub use self::core::source::Source;
-pub use self::core::table::{Limits, Table};
+pub use self::core::client_address::Source;
+pub use self::core::eviction::{Limits, Table};
 pub use io::limiter::{FairLimiter, FairPermit};

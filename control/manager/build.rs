@@ -32,7 +32,7 @@ fn main() -> Result<()> {
     tonic_prost_build::configure()
         .extern_path(".skep.model", "::skep_model")
         .extern_path(".skep.record", "crate::raft::record")
-        .extern_path(".skep.v1.Report", "crate::rpc::report::Report")
+        .extern_path(".skep.v1.Report", "crate::rpc::task_report::Report")
         .btree_map(".")
         .bytes(".skep.v1.Chunk.bytes")
         .bytes(".skep.v1.TunnelChunk.data")

@@ -12,11 +12,11 @@ use hickory_server::zone_handler::Catalog;
 use skep_fuzz::{Format, Run, Target, reach};
 
 use crate::catalog;
-use crate::core::cache::Cache;
 use crate::core::message::{
     Action, MAX_QUERY_SIZE, Request, Transport, UDP_PAYLOAD, is_format_error, respond, truncated_reply,
 };
 use crate::core::reply_cache::ReplyCache;
+use crate::core::upstream_cache::Cache;
 use crate::table::{Client, Table, Zone};
 use crate::zones::{Entry, Port, SERVER, Zones};
 

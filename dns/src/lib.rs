@@ -6,10 +6,10 @@
 //! order:
 //! - [`table`]: the data that answers are built from;
 //! - [`core`]: pure functions for lookups, messages and caches;
-//! - `service`: turns the bytes of a query into the bytes of a reply, for UDP and TCP;
+//! - `query_handler`: turns the bytes of a query into the bytes of a reply, for UDP and TCP;
 //! - `io`: UDP and TCP listeners, and the exchange with upstream servers;
 //! - [`server`]: starts and stops the server;
-//! - [`zones`] and [`external`]: the data and the server for clients outside the swarm.
+//! - [`zones`] and [`external_server`]: the data and the server for clients outside the swarm.
 //!
 //! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both read the
 //! table from a watch channel. A [`Handle`] serves more sockets, which the agent opens on the loopback of
@@ -21,17 +21,17 @@
 
 mod catalog;
 pub mod core;
-pub mod external;
+pub mod external_server;
 #[cfg(test)]
 mod fuzz;
 mod io;
 mod metrics;
+mod query_handler;
 mod server;
-mod service;
 mod table;
 pub mod zones;
 
-pub use external::{ExternalServer, ListenStatus};
+pub use external_server::{ExternalServer, ListenStatus};
 pub use io::socket::CONTAINER_QUERY_MARK;
 pub use metrics::{Counts, Outcome};
 pub use server::{Handle, Server, ServerError, Sockets};

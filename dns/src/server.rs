@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::io::upstream::Upstream;
 use crate::io::{send_buffer, tcp, udp};
 use crate::metrics::Counts;
-use crate::service::{Origin, Service};
+use crate::query_handler::{Origin, Service};
 use crate::table::Table;
 
 /// How long queries in flight may take to finish when the server stops.

@@ -25,12 +25,12 @@ use crate::core::userns_remap::UsernsRemap;
 
 pub mod backups;
 pub mod builtin_images;
+mod container_state;
 pub mod create;
-mod exited;
+mod exited_containers;
 pub mod image;
 pub mod networks;
-pub mod pulls;
-mod state;
+pub mod shared_pulls;
 pub mod volumes;
 
 use create::{CreateParams, label};
@@ -311,13 +311,16 @@ impl Engine {
     /// have no process id.
     pub async fn list_task_containers(&self) -> Result<Vec<Container>, EngineError> {
         let rows = self.list(true, Some(("label", label::TASK_ID))).await?;
-        Ok(rows.into_iter().filter_map(state::from_summary).collect())
+        Ok(rows
+            .into_iter()
+            .filter_map(container_state::from_summary)
+            .collect())
     }
 
     /// Returns the container if it exists and belongs to a task.
     pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
         match self.inspect(id).await {
-            Ok(response) => Ok(state::from_inspect(response)),
+            Ok(response) => Ok(container_state::from_inspect(response)),
             Err(error) if error.status() == Some(404) => Ok(None),
             Err(error) => Err(error),
         }

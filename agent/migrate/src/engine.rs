@@ -3,18 +3,18 @@
 //! `undo`, and `engine/progress.rs` implements `status`. `engine/multi_host.rs` does the same for several
 //! hosts. The module `core` parses and translates the old swarm.
 
-mod common;
 mod downtime;
 mod drain;
+mod encrypted_state;
 mod engine_api;
-mod holds;
 mod in_place;
 mod inventory;
 mod multi_host;
 mod progress;
+mod prune_holds;
 mod rescue;
 mod retry;
-mod sealed_state;
+mod shared_steps;
 mod swarm_dir_backup;
 mod undo;
 mod verify;
@@ -28,8 +28,8 @@ use skep_host::io::system::hostname;
 use skep_host::say;
 use skep_model::restore::AddressOptions;
 
-use self::common::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir};
 use self::multi_host::{MigrationRecord, SshOptions};
+use self::shared_steps::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir};
 use crate::core::translate::node_named;
 
 #[derive(Debug, clap::Subcommand)]
@@ -227,15 +227,15 @@ async fn status(key_file: Option<PathBuf>, ssh: SshOptions) -> anyhow::Result<()
         )
         .await;
     }
-    if sealed_state::SealedState::beside(&swarm_dir).exists() {
+    if encrypted_state::SealedState::beside(&swarm_dir).exists() {
         say!("{}.", in_place::UNDO_INCOMPLETE);
         return Ok(());
     }
-    if common::is_in_docker_swarm(&swarm_dir) && verify::BaselineFile::beside(&swarm_dir).exists() {
+    if shared_steps::is_in_docker_swarm(&swarm_dir) && verify::BaselineFile::beside(&swarm_dir).exists() {
         say!("{}.", in_place::MIGRATION_INCOMPLETE);
         return Ok(());
     }
-    if common::is_in_docker_swarm(&swarm_dir) {
+    if shared_steps::is_in_docker_swarm(&swarm_dir) {
         say!("This host is in a Docker swarm. `skep migrate plan` shows how to move it.");
         return Ok(());
     }

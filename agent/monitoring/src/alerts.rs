@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use serde_json::json;
 use skep_api::{ApiError, fetch_node_usage};
 use skep_host::error_format::chain;
-use skep_manager::leader_task::run_while_leader;
+use skep_manager::leader_jobs::run_while_leader;
 use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::AlertTest;
 use skep_model::{Change, PayloadKind, UpdatePayload};
@@ -28,7 +28,7 @@ use self::core::message::{message, test_message};
 use self::core::status::{AlertStatus, alert_status};
 use self::core::tracker::AlertTracker;
 use self::core::webhook::{SENT_LABEL, StoredAlerts, host, stored_alerts};
-use crate::context::HostContext;
+use crate::data_sources::HostContext;
 use crate::health;
 use crate::stats::disks;
 

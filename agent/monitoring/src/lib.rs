@@ -6,9 +6,9 @@
 //! - [`alerts`] sends health issues to a webhook. It runs only on the leader.
 
 pub mod alerts;
-mod context;
+mod data_sources;
 pub mod health;
 pub mod metrics;
 pub mod stats;
 
-pub use context::{DataRoot, HostContext, NodeContext};
+pub use data_sources::{DataRoot, HostContext, NodeContext};

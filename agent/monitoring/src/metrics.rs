@@ -17,7 +17,7 @@ use std::time::Duration;
 use skep_host::core::address::listen_for;
 use skep_model::MetricsAssignment;
 use skep_model::api::metrics::{MetricsConfig, MetricsStatus};
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_network::Driver;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -31,7 +31,7 @@ mod server;
 mod tests;
 
 use self::collect::{Collector, Counters};
-use crate::context::{HostContext, NodeContext};
+use crate::data_sources::{HostContext, NodeContext};
 
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 

@@ -10,7 +10,7 @@ use skep_host::error_format::chain;
 use skep_model::{DiskUsageStats, NodeUsageStats, TaskUsageStats};
 use tokio::time::{Instant, timeout};
 
-use crate::context::{HostContext, NodeContext};
+use crate::data_sources::{HostContext, NodeContext};
 
 pub(crate) mod core;
 pub(crate) mod io;

@@ -1,11 +1,11 @@
 //! The rules of the node's network. The files in `core/` decide which tasks get connections (`tables.rs`),
-//! and define the firewall (`firewall.rs`), the MTU (`links.rs`), the addresses of containers (`records.rs`)
-//! and the WireGuard keys (`tunnel.rs`).
+//! and define the firewall (`firewall.rs`), the MTU (`links.rs`), the addresses of containers
+//! (`driver_records.rs`) and the WireGuard keys (`tunnel.rs`).
 //!
 //! All functions are pure: they use no clock, socket or file.
 //!
 //! In reading order:
-//! - [`records`]: the driver's saved state, and the checks of Docker's requests.
+//! - [`driver_records`]: the driver's saved state, and the checks of Docker's requests.
 //! - [`ports`]: the published ports of the swarm.
 //! - [`ingress_ipv6`]: the local containers that serve IPv6 clients.
 //! - [`host_ports`]: the ports that single containers publish.
@@ -18,10 +18,10 @@
 //! - [`problems`]: problems of the node's network, and their remedies.
 //! - [`allow_lists`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
 //! - [`source_ports`]: keeps outgoing connections from using published ports.
-//! - [`flow_pressure`]: decides when the flow table is nearly full.
+//! - [`flow_table_warning`]: decides when the flow table is nearly full.
 //! - [`tunnel`]: the peers and keys of encrypted networks, and key rotation.
 //! - [`connectivity`]: finds broken paths to other nodes.
-//! - [`routers`]: the containers that route for other networks.
+//! - [`router_containers`]: the containers that route for other networks.
 //! - [`tables`]: builds the data plane's tables from assignments, liveness and local endpoints.
 //! - [`flow_summary`]: adds names to the connections that `skep flows` shows.
 //! - [`dns_records`], [`dns_zones`]: the names that containers and external clients can resolve.
@@ -31,7 +31,7 @@
 //!   Docker Swarm.
 //! - [`rule_loss`]: detects that another program removed the node's table, or rules that accept Skep's
 //!   packets.
-//! - [`sandbox`]: the nftables rules in a container's own namespace.
+//! - [`container_rules`]: the nftables rules in a container's own namespace.
 //! - [`sample_rules`]: scripts with every kind of rule, to check that `nft` accepts them.
 //! - [`tool_errors`]: shortens the errors of `nft` and `iptables` to one line.
 
@@ -40,13 +40,15 @@ pub(crate) mod allow_lists;
 pub(crate) mod bridges;
 pub mod connectivity;
 pub mod constants;
+pub(crate) mod container_rules;
 pub(crate) mod dns_rate_limit;
 pub mod dns_records;
 pub(crate) mod dns_zones;
+pub mod driver_records;
 pub(crate) mod firewall;
 pub(crate) mod floating_ips;
-pub(crate) mod flow_pressure;
 pub(crate) mod flow_summary;
+pub(crate) mod flow_table_warning;
 pub mod host_ports;
 pub(crate) mod ingress_ipv6;
 pub mod links;
@@ -56,12 +58,10 @@ pub mod ports;
 pub(crate) mod probe_keys;
 pub mod problems;
 pub mod proc_net_tcp;
-pub mod records;
 pub mod resolv_conf;
-pub(crate) mod routers;
+pub(crate) mod router_containers;
 pub(crate) mod rule_loss;
 pub(crate) mod sample_rules;
-pub(crate) mod sandbox;
 pub(crate) mod source_ports;
 pub(crate) mod tables;
 pub(crate) mod tool_errors;

@@ -8,7 +8,7 @@ use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::core::records::ConnectedEndpoint;
+use crate::core::driver_records::ConnectedEndpoint;
 use crate::io::default_route::replace_placeholder;
 
 type EndpointsReceiver = watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>>>;

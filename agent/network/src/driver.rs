@@ -1,6 +1,6 @@
 //! Connects containers to overlay networks at Docker's request. Waits for the node's network, sets the
-//! container's MTU, and handles `docker run -p` (with `io/host_ports.rs`). `core/records.rs` decides whether
-//! an address is accepted.
+//! container's MTU, and handles `docker run -p` (with `io/host_ports.rs`). `core/driver_records.rs` decides
+//! whether an address is accepted.
 //!
 //! The driver speaks libnetwork's remote driver protocol, with local scope. A handler never calls Docker and
 //! never waits for a manager. It changes the driver's records and the node's links. The data plane learns of
@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skep_common::FileError;
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP};
 use skep_docker::core::driver_protocol;
 use skep_host::error_format::chain;
@@ -24,16 +24,18 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::core::constants::{MIN_MTU_V6, RESOLVER};
+use crate::core::driver_records::{
+    Bridges, ConnectedEndpoint, DriverRecords, JoinPlan, JoinRecord, RequestError,
+};
 use crate::core::host_ports::PortRecord;
 use crate::core::links::{Snapshot, network_mtu};
 use crate::core::ports::published_ports;
-use crate::core::records::{Bridges, ConnectedEndpoint, DriverRecords, JoinPlan, JoinRecord, RequestError};
 use crate::core::tables;
 use crate::io::host_ports::{HostPorts, PortError, PortRequest};
 use crate::io::links::{LinkError, Links};
 use crate::io::port_proxy::{Aliases, Proxy};
 use crate::io::records_file::RecordsFile;
-use crate::io::{sandbox, sysctl};
+use crate::io::{container_sockets, sysctl};
 use crate::{DesiredNetworkState, default_routes, resolvers, tunnel};
 
 /// How long a call from Docker waits for the data plane. The data plane normally starts from local files just
@@ -414,7 +416,7 @@ impl Driver {
         let connect = async {
             self.connect_endpoint(&plane, &request.endpoint_id, &plan).await?;
             // Older Engines create the namespace only after this call.
-            if !plan.is_first || !sandbox::exists(Path::new(&request.sandbox_key)) {
+            if !plan.is_first || !container_sockets::exists(Path::new(&request.sandbox_key)) {
                 return Ok(());
             }
             let ready = timeout(DATA_PLANE_TIMEOUT, self.wait_for_resolver(plan.address)).await;
@@ -508,10 +510,10 @@ impl Driver {
             sleep(NAMESPACE_TEARDOWN_DELAY).await;
             // The lock keeps the container from joining a network again while the DNS rules are removed.
             let state = driver.shared.state.lock().await;
-            if state.records.is_joined(&joined.sandbox_key) || !sandbox::exists(&namespace) {
+            if state.records.is_joined(&joined.sandbox_key) || !container_sockets::exists(&namespace) {
                 return;
             }
-            if let Err(error) = sandbox::remove_redirect(&namespace).await {
+            if let Err(error) = container_sockets::remove_redirect(&namespace).await {
                 tracing::warn!(
                     error = %chain(&error),
                     "a container that left the swarm's networks does not resolve names"

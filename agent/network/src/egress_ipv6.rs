@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use crate::NetworkError;
+use crate::core::driver_records::{ConnectedEndpoint, mac};
 use crate::core::links::Snapshot;
-use crate::core::records::{ConnectedEndpoint, mac};
 use crate::io::links::Links;
 use crate::io::{iptables, sysctl};
 

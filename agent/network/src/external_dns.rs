@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use skep_common::blocking::in_place;
 use skep_dns::ExternalServer;
-use skep_dns::external::{BindError, try_ports};
+use skep_dns::external_server::{BindError, try_ports};
 use skep_gateway::core::table::{State, Table};
 use skep_gateway::feed::{ExposedService, Feed};
 use skep_host::error_format::chain;

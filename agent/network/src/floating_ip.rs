@@ -2,9 +2,9 @@
 //! `ingress/failover/src/core/lease.rs` elects the active node of each address, and `core/floating_ips.rs`
 //! chooses the interface.
 //!
-//! A takeover has two steps. First, [`io::probe_sink`] updates the kernel's map of active nodes and sends
-//! ARP, on the probe thread. Then [`io::address_reconciler`] adds the address to the interface and logs it.
-//! That reconciler is a separate task, and reads the active nodes from a watch channel. In clouds,
+//! A takeover has two steps. First, [`io::failover_actions`] updates the kernel's map of active nodes and
+//! sends ARP, on the probe thread. Then [`io::address_reconciler`] adds the address to the interface and logs
+//! it. That reconciler is a separate task, and reads the active nodes from a watch channel. In clouds,
 //! [`io::provider`] also moves the address through the provider's API.
 //!
 //! - [`core`]: pure functions that choose an address's interface, build and schedule ARP packets, and list

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_host::error_format::chain;
 use skep_model::Assignments;
 use skep_orchestrator::network::ingress_ipv6::derive;
@@ -14,13 +14,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::ingress_ipv6::{Backend, backends, ipv4_only_warnings, ipv6_refused_warning};
 use crate::core::links::Snapshot;
 use crate::core::ports::Port;
 use crate::core::problems::{Problem, Problems};
-use crate::core::records::ConnectedEndpoint;
+use crate::io::container_sockets;
 use crate::io::links::Links;
-use crate::io::sandbox;
 
 /// How often listening sockets are checked. A server may open its ports long after its container has started.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -111,7 +111,7 @@ impl IngressIpv6 {
         let result = links.set_ingress_ipv6(backend.local, enabled).await;
         *state = result.is_ok().then_some(enabled);
         match result {
-            Err(error) if sandbox::exists(&backend.local.namespace) => {
+            Err(error) if container_sockets::exists(&backend.local.namespace) => {
                 let name = &backend.service.service_name;
                 Err(format!(
                     "cannot configure IPv6 in a task of service {name}: {}",
@@ -129,9 +129,9 @@ async fn check_listeners(mut samples: watch::Receiver<SampleTasks>, warnings: wa
         let current = samples.borrow_and_update().clone();
         let mut found = Vec::new();
         for (service, (namespace, ports)) in current {
-            match sandbox::ipv4_only_ports(&namespace, &ports) {
+            match container_sockets::ipv4_only_ports(&namespace, &ports) {
                 Ok(ports) => found.extend(ipv4_only_warnings(&service, &ports)),
-                Err(_) if !sandbox::exists(&namespace) => {}
+                Err(_) if !container_sockets::exists(&namespace) => {}
                 Err(error) => tracing::warn!(service, error = %chain(&error), "cannot list a task's sockets"),
             }
         }

@@ -4,12 +4,12 @@
 
 pub(crate) mod async_fd;
 pub(crate) mod connectivity_socket;
+pub mod container_sockets;
 pub(crate) mod default_route;
 pub(crate) mod driver_socket;
 pub(crate) mod firewalld;
 pub(crate) mod host_ports;
 pub mod iptables;
-pub(crate) mod key_file;
 pub mod links;
 pub mod namespace;
 pub mod nft;
@@ -21,6 +21,6 @@ pub(crate) mod port_owner;
 pub(crate) mod port_proxy;
 pub(crate) mod records_file;
 pub mod resolv_conf;
-pub mod sandbox;
 pub mod sysctl;
 pub mod tool_error;
+pub(crate) mod wireguard_key_file;

@@ -23,9 +23,9 @@ mod error;
 mod external_dns;
 mod firewall_watcher;
 pub mod floating_ip;
+mod flow_cleanup;
 mod flow_monitor;
 mod flow_routes;
-mod flows;
 pub mod gateway;
 mod ingress_ipv6;
 mod inputs;
@@ -68,8 +68,8 @@ use floating_ip::io::dsr_check::DsrStatus;
 use floating_ip::io::provider;
 use gateway::core::stats::GatewayStats;
 use io::driver_socket;
-use io::key_file::KeyFile;
 use io::namespace::Namespace;
+use io::wireguard_key_file::KeyFile;
 use reconciler::{ReconcilerReports, ReconcilerRequest};
 
 const DNS_PORT: u16 = 53;
@@ -256,7 +256,7 @@ impl Network {
     /// # Errors
     /// When the flow tables cannot be read.
     pub async fn flow_usage(&self) -> Result<FlowUsage, NetworkError> {
-        flows::usage(&self.flows).await
+        flow_cleanup::usage(&self.flows).await
     }
 
     /// Sends a request to the network reconciler, and waits for the response.

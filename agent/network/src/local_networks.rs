@@ -135,7 +135,7 @@ mod tests {
     use skep_docker::engine::networks::{local_network_request, parse_local_network};
     use skep_model::{IpamConfig, NetworkAssignment};
 
-    use crate::core::records::DriverRecords;
+    use crate::core::driver_records::DriverRecords;
 
     /// The Engine lists a network with the options that it was created with.
     #[test]

@@ -6,7 +6,7 @@
 //! the driver's endpoints and the node's interfaces. It updates the eBPF maps, the firewall, the port
 //! reservations, the DNS table and the probes' peer list. Any change triggers one full update. A failed
 //! update is retried at the next tick. Liveness does not wait for an update, because the probes write it to
-//! the kernel at once: see [`crate::floating_ip::io::probe_sink`].
+//! the kernel at once: see [`crate::floating_ip::io::failover_actions`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_ebpf_loader::{
     Datapath, DatapathConfig, DropReason, FlowRoutes, FlowTables, GwbridgeEntry, Watch, max_flows,
 };
@@ -29,13 +29,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use crate::core::bridges::missing_aliases;
 use crate::core::constants::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
+use crate::core::driver_records::{Bridges, ConnectedEndpoint};
 use crate::core::firewall::{FirewallInputs, dedicated_ports, script};
 use crate::core::floating_ips::{Placements, placements};
 use crate::core::links::{Snapshot, are_node_links_intact, overlay_mtu};
 use crate::core::ports::{Port, group_by_cause, protocol_name, published_ports};
 use crate::core::probe_keys::probe_keys;
 use crate::core::problems::{self, Problem, Problems};
-use crate::core::records::{Bridges, ConnectedEndpoint};
 use crate::core::tables::{self, Inputs};
 use crate::core::uplinks::{other_addresses, primary_addresses, source_address, uplinks};
 use crate::core::{allow_lists, dns_records, peer_addresses, port_forwarding, source_ports};
@@ -54,7 +54,7 @@ use crate::io::{nft, resolv_conf, sysctl};
 use crate::remove::remove_host_objects;
 use crate::resolvers::Resolvers;
 use crate::tunnel::State;
-use crate::{DesiredNetworkState, NetworkConfig, NetworkError, external_dns, flow_routes, flows};
+use crate::{DesiredNetworkState, NetworkConfig, NetworkError, external_dns, flow_cleanup, flow_routes};
 
 /// How often the network is updated even if nothing is known to have changed. These updates retry what has
 /// failed, and find unreported changes.
@@ -188,7 +188,10 @@ impl NetworkReconciler {
     pub async fn run(mut self) {
         let mut tick = interval(RESYNC_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut collector = std::pin::pin!(flows::collect(self.flows.clone(), self.flow_pressure.clone()));
+        let mut collector = std::pin::pin!(flow_cleanup::collect(
+            self.flows.clone(),
+            self.flow_pressure.clone()
+        ));
         let announcer = flow_routes::maintain(self.routes.subscribe(), self.routes_problem.clone());
         let mut announcer = std::pin::pin!(announcer);
         let mut link_due = None;

@@ -16,9 +16,9 @@ use crate::core::floating_ips::Placements;
 use crate::floating_ip::core::address_plan::plan_changes;
 use crate::floating_ip::io::anycast;
 use crate::floating_ip::io::interfaces::Interfaces;
-use crate::io::key_file::KeyFile;
 use crate::io::links::LinkError;
 use crate::io::namespace::Namespace;
+use crate::io::wireguard_key_file::KeyFile;
 use crate::io::{firewalld, iptables, nft};
 use crate::{Driver, NetworkError, tunnel};
 

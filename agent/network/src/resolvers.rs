@@ -15,8 +15,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::records::ConnectedEndpoint;
-use crate::io::sandbox::{self, SandboxError};
+use crate::core::driver_records::ConnectedEndpoint;
+use crate::io::container_sockets::{self, SandboxError};
 
 /// How often a new container's network namespace is polled at first. Older Engines create the namespace only
 /// after their network drivers have responded, and start the container's process tens of milliseconds later.
@@ -133,7 +133,7 @@ impl Shared {
             };
             sleep(backoff.next(rand::random())).await;
             // An error is expected if the container has ended meanwhile.
-            if sandbox::exists(&namespace) {
+            if container_sockets::exists(&namespace) {
                 self.set_status(number, Status::Failed(chain(&error)));
             }
         }
@@ -147,14 +147,14 @@ impl Shared {
         namespace: &Path,
         client: watch::Receiver<IpAddr>,
     ) -> Result<(), SandboxError> {
-        let sockets = sandbox::bind(namespace)?;
+        let sockets = container_sockets::bind(namespace)?;
         let serve = async {
             self.server.clone().serve_container(sockets, client).await;
             Ok::<_, SandboxError>(())
         };
         let redirect = async {
             let _permit = self.redirects.acquire().await;
-            sandbox::redirect(namespace).await?;
+            container_sockets::redirect(namespace).await?;
             self.set_status(number, Status::Ready);
             Ok(())
         };
@@ -170,7 +170,7 @@ impl Shared {
 
 async fn wait_for_namespace(namespace: &Path) {
     let start = Instant::now();
-    while !sandbox::exists(namespace) {
+    while !container_sockets::exists(namespace) {
         let is_new = start.elapsed() < FAST_POLL_DURATION;
         sleep(if is_new {
             FAST_POLL_INTERVAL

@@ -20,13 +20,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 pub use self::devices::{DeviceContext, TunnelError, stop_all_processes};
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_host::error_format::chain;
 
 use self::devices::{Devices, device_name};
 use crate::DesiredNetworkState;
 use crate::core::tunnel::{self, Keys, TunnelKeyPair};
-use crate::io::key_file::KeyFile;
+use crate::io::wireguard_key_file::KeyFile;
 
 /// How often the WireGuard devices are checked. `POLL_INTERVAL` is the normal interval, and
 /// `FAST_POLL_INTERVAL` applies while sessions are being set up.

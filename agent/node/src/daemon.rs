@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use skep_api::ApiError;
 use skep_manager::Manager;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_network::Network;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -18,21 +18,21 @@ use crate::state::{AgentContext, MemberChannels};
 
 mod address_change;
 mod api;
+mod applied_index_report;
 mod attach;
 mod degraded;
-mod dial;
-mod endpoints;
 mod errors;
 mod findings;
 mod force_new_cluster;
+mod forward_to_task;
 mod interfaces;
 mod join;
 mod leave;
 mod leave_notification;
-mod progress;
 mod reconnect;
 mod restart;
 mod restore;
+mod status_endpoints;
 mod uninstall;
 mod warnings;
 

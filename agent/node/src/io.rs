@@ -5,5 +5,5 @@ pub mod dynamic_ports;
 pub mod interface_record;
 pub mod local_networks;
 pub mod nat;
-pub mod seen_index;
+pub mod seen_raft_index;
 pub mod sockets;

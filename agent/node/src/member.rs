@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_dashboard::controller;
 use skep_host::error_format::chain;
 use skep_manager::{Identity, RunningManager, UnlockKey};
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::{Managers, NodeDescription};
 use skep_monitoring::{alerts, metrics};
 use skep_network::NetworkCleanup;
@@ -25,7 +25,7 @@ mod attachment_state;
 mod attachments;
 mod autostart;
 mod condition;
-mod description;
+mod engine_description;
 mod manager_discovery;
 mod network;
 mod role;
@@ -168,7 +168,10 @@ impl Member {
             network.clone(),
         ));
         self.spawn(local_networks::run(channels.reporter()));
-        self.spawn(description::run(engine.clone(), channels.description.clone()));
+        self.spawn(engine_description::run(
+            engine.clone(),
+            channels.description.clone(),
+        ));
         self.spawn(attachments::run(
             engine.clone(),
             channels.client.clone(),

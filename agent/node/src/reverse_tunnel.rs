@@ -1,6 +1,6 @@
 //! Handles a manager's request for a container on this node, such as a remote `docker exec`. Connects to that
-//! manager, and hands the connection to this node's API. `control/api/src/remote/inbound.rs` limits which
-//! requests the manager may send.
+//! manager, and hands the connection to this node's API. `control/api/src/remote_containers/inbound.rs`
+//! limits which requests the manager may send.
 
 use std::sync::Arc;
 

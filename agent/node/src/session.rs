@@ -1,5 +1,5 @@
 //! The node's connection to a manager. Receives assignments, and sends the node's status
-//! (`core/condition.rs`) and the states of its tasks (`core/reports.rs`). Sets how soon a report is sent
+//! (`core/condition.rs`) and the states of its tasks (`core/task_reports.rs`). Sets how soon a report is sent
 //! again.
 
 use std::path::PathBuf;
@@ -11,14 +11,14 @@ use skep_host::error_format::chain;
 use skep_manager::{
     Credentials, Manager, NodeMessage, NodeStatus, SessionConfig, SessionEvent, SessionHandle,
 };
-use skep_model::desired::{DesiredState, Statuses};
+use skep_model::desired_state::{DesiredState, Statuses};
 use skep_model::{Managers, NodeDescription};
 use tokio::sync::watch;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use crate::core::reports::SentStatuses;
-use crate::io::seen_index::SeenIndexFile;
+use crate::core::task_reports::SentStatuses;
+use crate::io::seen_raft_index::SeenIndexFile;
 use crate::logs::LogStreamer;
 use crate::reverse_tunnel::TunnelOpener;
 use crate::state::{ConditionReporter, MemberChannels, SessionStatus};

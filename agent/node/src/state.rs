@@ -14,7 +14,7 @@ use skep_host::core::nat::Nat;
 use skep_host::docker_socket;
 use skep_host::setting::Setting;
 use skep_manager::{Clock, Credentials, Identity, Manager, NodeClient, TunnelRequest};
-use skep_model::desired::{DesiredState, Statuses};
+use skep_model::desired_state::{DesiredState, Statuses};
 use skep_model::{Managers, NodeDescription};
 use skep_monitoring::{DataRoot, HostContext};
 use skep_network::{Driver, Network, NetworkCleanup};
@@ -130,7 +130,7 @@ pub struct MemberChannels {
     /// The status of each task on this node. Written by the reconciler.
     pub statuses: watch::Sender<Statuses>,
     /// The Docker Engine's description of this node. The reconciler writes it whenever it finds the Engine,
-    /// and `member/description.rs` writes it too.
+    /// and `member/engine_description.rs` writes it too.
     pub description: watch::Sender<Option<NodeDescription>>,
     /// The running network. Written once, by `member/network.rs`.
     pub network: watch::Sender<Option<Arc<Network>>>,

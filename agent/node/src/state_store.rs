@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use skep_host::error_format::chain;
 use skep_host::io::system;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 

@@ -1,13 +1,13 @@
 //! Backs up directories to a restic repository, and restores them. Every function here blocks.
 //!
 //! `restic.rs` is the only file that uses the library `rustic_core`. It accesses the repository through a
-//! [`Storage`], reads directories through `source.rs`, and writes directories through `sink.rs`.
+//! [`Storage`], reads directories through `source.rs`, and writes directories through `restore_writer.rs`.
 //! `retention.rs` decides which backups are kept.
 
 mod record;
 mod restic;
+mod restore_writer;
 mod retention;
-mod sink;
 mod source;
 mod storage;
 

@@ -3,11 +3,11 @@
 
 pub mod blocks;
 pub mod checksum;
-pub mod clock;
 pub mod entry;
 pub mod index;
 pub mod path;
-pub mod replica;
+pub mod recovery_point_time;
+pub mod target_model;
 pub mod tree_diff;
 pub mod wire;
 pub mod write_trace;

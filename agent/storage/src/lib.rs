@@ -2,9 +2,9 @@
 //! swarms.
 //!
 //! A [`Sender`] on the source talks to [`receive`] on the target. The target first lists what it has, with a
-//! hash for each block of 16 KiB. The sender keeps that list up to date (`core/replica.rs`), and each pass
-//! sends only the differences. Passes may run while a program writes. After the last pass, which runs when
-//! the program has stopped, the target is identical and on disk.
+//! hash for each block of 16 KiB. The sender keeps that list up to date (`core/target_model.rs`), and each
+//! pass sends only the differences. Passes may run while a program writes. After the last pass, which runs
+//! when the program has stopped, the target is identical and on disk.
 //!
 //! Neither side stores any state outside the directory. After a crash, a new session continues from the
 //! target's existing data.

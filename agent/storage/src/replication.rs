@@ -11,16 +11,16 @@ mod fuzz;
 mod journal;
 mod layout;
 mod replicator;
+mod restore_recovery_point;
 mod standby;
 mod store;
 #[cfg(test)]
 mod tests;
-mod unpack;
 mod verify;
 
 pub use layout::StandbyStatus;
 pub use replicator::Replicator;
+pub use restore_recovery_point::{send_back, unpack};
 pub use standby::{read_status, run_standby};
-pub use unpack::{send_back, unpack};
 
 pub use crate::core::wire::Commit;

@@ -1,8 +1,8 @@
 //! The public interface of the source's side of a transfer.
 
 mod delta;
-pub mod driver;
 pub mod pass;
+pub mod session_runner;
 mod tracking;
 mod transfer;
 
@@ -11,9 +11,9 @@ use std::path::Path;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
-use self::driver::Driver;
 pub use self::pass::PassStats;
 use self::pass::Session;
+use self::session_runner::Driver;
 pub use self::transfer::Progress;
 use crate::error::Error;
 use crate::options::Options;

@@ -4,7 +4,8 @@
 //!
 //! - `save.rs`, `restore.rs` and `restore_test.rs` implement backups, restores and restore tests. `job.rs`
 //!   holds their shared context.
-//! - `requests.rs` handles the `skep volume` commands, and `recovery.rs` finds the volumes of a lost swarm.
+//! - `requests.rs` handles the `skep volume` commands, and `other_swarms.rs` finds the volumes of a lost
+//!   swarm.
 //! - All work on the repository runs in a separate process (`client.rs`, `worker.rs`, `s3.rs`), and so does
 //!   the freeze (`freezer.rs`).
 //!
@@ -12,7 +13,7 @@
 
 pub(crate) mod client;
 mod job;
-pub mod recovery;
+pub mod other_swarms;
 mod restore;
 mod restore_test;
 mod s3;
@@ -24,9 +25,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
-use skep_manager::leader_task::run_while_leader;
+use skep_manager::leader_jobs::run_while_leader;
 use skep_manager::{Clock, Manager};
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::id::object_id;
 use skep_model::{
     Assignments, ReportVolumeJob, StringEnum, VolumeJobAssignment, VolumeJobKind, VolumeJobPhase,
@@ -170,7 +171,7 @@ async fn prune(job: &Job) -> Result<String, VolumeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timeline::{Timeline, assign};
+    use crate::test_timeline::{Timeline, assign};
 
     #[tokio::test(start_paused = true)]
     async fn jobs_wait_for_the_managers_and_a_failed_sweep_is_retried() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use skep_docker::engine::Engine;
 use skep_manager::{Clock, Identity, Manager, NodeClient, TunnelRequest};
-use skep_model::desired::{DesiredState, Statuses};
+use skep_model::desired_state::{DesiredState, Statuses};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio_util::task::TaskTracker;
 

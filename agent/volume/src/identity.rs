@@ -15,9 +15,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_common::blocking::blocking;
 use skep_host::error_format::chain;
-use skep_model::desired::{DesiredState, Statuses};
+use skep_model::desired_state::{DesiredState, Statuses};
 use skep_model::{Assignments, ReportVolumes, VolumeAssignment, VolumeSource, VolumeState, VolumeStatus};
-use skep_orchestrator::volume_data::records::node::{self, Step};
+use skep_orchestrator::volume_data::records::disk_state::{self, Step};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -169,13 +169,14 @@ impl Node {
                 return Ok(VolumeState::Unreadable);
             }
         };
-        if assignment.source() == VolumeSource::Existing && node::step(assignment, &disk) == Step::Mark {
+        if assignment.source() == VolumeSource::Existing && disk_state::step(assignment, &disk) == Step::Mark
+        {
             match crate::local::verify::mark(&self.store, assignment.expected.clone()).await {
                 Ok(()) => return Ok(VolumeState::InPlace),
                 Err(error) => tracing::warn!(volume = name, error = error.text, "cannot mark a volume"),
             }
         }
-        Ok(node::state(assignment, &disk))
+        Ok(disk_state::state(assignment, &disk))
     }
 }
 

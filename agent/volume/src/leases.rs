@@ -21,7 +21,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use skep_common::FileContext;
 use skep_common::blocking::in_place;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::{LeaseAssignment, ReportLease};
 use tokio::process::Child;
 

@@ -26,7 +26,7 @@ mod report;
 pub mod requests;
 mod task_set;
 #[cfg(test)]
-mod timeline;
+mod test_timeline;
 mod transport;
 
 pub use context::NodeContext;

@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
-use skep_manager::leader_task::run_while_leader;
+use skep_manager::leader_jobs::run_while_leader;
 use skep_manager::{Clock, Manager};
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::id::object_id;
 use skep_model::{Assignments, Change, ReplicationAssignment, ReplicationStatus, ReportReplication};
 use skep_orchestrator::volume::replication::plan::plan;
@@ -188,7 +188,7 @@ async fn run_replication(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timeline::{Timeline, assign};
+    use crate::test_timeline::{Timeline, assign};
 
     /// The node's only copy disappears at second 10, in this generation of the swarm. Sweeps fail until
     /// second 20.

@@ -11,7 +11,7 @@ use skep_manager::{ControlError, Manager};
 use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::cron_schedule::Schedule;
-use skep_orchestrator::placement::AFFINITY_LABEL;
+use skep_orchestrator::placement_labels::AFFINITY_LABEL;
 use skep_orchestrator::root_ca::digest;
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::volume::backups::DEFAULT_SCHEDULE;
@@ -19,11 +19,11 @@ use skep_orchestrator::volume::backups::assignments::may_start;
 use skep_orchestrator::volume::backups::policy::Policy;
 use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume::replication::failover::recovery_advice;
-use skep_orchestrator::volume_data::{backup_labels, local};
+use skep_orchestrator::volume_data::{backup_labels, local_volumes};
 use skep_storage::backups::Backup;
 
 use crate::backups::client::{Work, run_worker};
-use crate::backups::recovery;
+use crate::backups::other_swarms;
 use crate::identity::requests as choices;
 use crate::identity::requests::ChooseRequest;
 use crate::replication;
@@ -170,7 +170,7 @@ pub async fn handle_request(manager: &Manager, local_node_id: &str, request: Val
                 .is_some_and(|old| old.config.master_key == repository.config.master_key);
             if !is_known || recover.is_some() {
                 let backups: Vec<Backup> = work(&repository.config, Work::List).await?;
-                recovery::volumes(&state, &backups, recover.as_deref(), now())?;
+                other_swarms::volumes(&state, &backups, recover.as_deref(), now())?;
             }
             propose(manager, set_repository(Some(repository))).await?;
             return Ok(json!(may_remove));
@@ -260,13 +260,13 @@ async fn recover(
 ) -> anyhow::Result<Vec<String>> {
     let backups: Vec<Backup> = work(repository, Work::List).await?;
     let state = manager.state().borrow().clone();
-    let volumes = recovery::volumes(&state, &backups, Some(swarm), now())?;
+    let volumes = other_swarms::volumes(&state, &backups, Some(swarm), now())?;
     let import = ImportVolumes {
         volumes: volumes.clone(),
     };
     propose(manager, Change::ImportVolumes(import)).await?;
     let state = manager.state().borrow().clone();
-    Ok(recovery::summary(&state, &volumes, now()))
+    Ok(other_swarms::summary(&state, &volumes, now()))
 }
 
 async fn propose(manager: &Manager, change: Change) -> anyhow::Result<()> {
@@ -373,7 +373,7 @@ fn locate(state: &ClusterState, volume: &str, requested: Option<&str>) -> anyhow
         None => nodes.retain(|node| VolumeUsers::on_node(state, &node.id).volumes().contains(volume)),
     }
     if nodes.is_empty() && requested.is_none() {
-        nodes.extend(local::only_node(state, volume));
+        nodes.extend(local_volumes::only_node(state, volume));
     }
     let node = match (nodes.as_slice(), requested) {
         ([node], _) => *node,
@@ -405,10 +405,10 @@ fn locate(state: &ClusterState, volume: &str, requested: Option<&str>) -> anyhow
         || vec![volume.to_string()],
         |group| group.volumes.iter().cloned().collect(),
     );
-    let services = local::live_users(state, &node.id, &volumes)
+    let services = local_volumes::live_users(state, &node.id, &volumes)
         .map(|task| task.service.name.clone())
         .collect();
-    let record = local::record(state, &node.id, volume);
+    let record = local_volumes::record(state, &node.id, volume);
     Ok(VolumeLocation {
         swarm: state
             .cluster
@@ -435,7 +435,7 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         job.kind() != VolumeJobKind::Prune || !state.volume_jobs.values().any(|other| other.is_active()),
         "other jobs are under way: try again when they have ended"
     );
-    for task in local::live_users(state, &job.node_id, &job.volumes) {
+    for task in local_volumes::live_users(state, &job.node_id, &job.volumes) {
         let Some(service) = state.services.get(&task.service_id) else {
             continue;
         };
@@ -446,8 +446,8 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
             "service {name} is a cluster that copies its own data, and an old copy could break it. The label {label}=on allows backups"
         );
         let stays = task.preassigned
-            || local::is_tied(state, service, task)
-            || local::written_by(state, task).is_empty();
+            || local_volumes::is_tied(state, service, task)
+            || local_volumes::written_by(state, task).is_empty();
         ensure!(
             stays || job.kind() != VolumeJobKind::Restore,
             "service {name} does not stay with its data, and could start on another node: give it the label {AFFINITY_LABEL}=true"

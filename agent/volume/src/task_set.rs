@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 

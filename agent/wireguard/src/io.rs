@@ -1,7 +1,8 @@
-//! Talks to WireGuard devices. `io/kernel.rs` handles kernel devices, and `io/control.rs` handles user-space
-//! devices. `io/process.rs` runs a user-space device, and `io/tun.rs` connects it to the kernel.
+//! Talks to WireGuard devices. `io/kernel.rs` handles kernel devices, and `io/control_socket.rs` handles
+//! user-space devices. `io/userspace_device.rs` runs a user-space device, and `io/tun.rs` connects it to the
+//! kernel.
 
-pub mod control;
+pub mod control_socket;
 pub mod kernel;
-pub mod process;
 pub mod tun;
+pub mod userspace_device;

@@ -5,8 +5,8 @@
 //! - [`key`] generates key pairs.
 //! - [`device`] compares a device's actual state with the desired state.
 //! - [`kernel`] configures kernel devices.
-//! - [`process`] runs one user-space device (`skep tunnel`).
-//! - [`control`] configures a user-space device with WireGuard's own protocol.
+//! - [`userspace_device`] runs one user-space device (`skep tunnel`).
+//! - [`control_socket`] configures a user-space device with WireGuard's own protocol.
 //! - [`tun`] connects a user-space device to the kernel.
 
 mod core;
@@ -14,4 +14,4 @@ mod io;
 pub mod key;
 
 pub use self::core::device;
-pub use io::{control, kernel, process, tun};
+pub use io::{control_socket, kernel, tun, userspace_device};

@@ -1,5 +1,5 @@
 //! The rules for sharing a limited number of connections among clients. These are pure functions that take
 //! the time as an argument.
 
-pub mod source;
-pub mod table;
+pub mod client_address;
+pub mod eviction;

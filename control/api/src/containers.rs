@@ -4,8 +4,8 @@
 //! one.
 //!
 //! The Engine serves these requests. If the container belongs to a task on another node, that node's Engine
-//! does (`remote.rs`). Responses show the swarm's networks instead of the local Docker networks that
-//! represent them.
+//! does (`remote_containers.rs`). Responses show the swarm's networks instead of the local Docker networks
+//! that represent them.
 
 pub(crate) mod default_route;
 mod rewrite;
@@ -24,7 +24,7 @@ use crate::daemon::{ApiError, Membership};
 use crate::io::engine::read_json_response;
 use crate::overlays::{find_overlay, known_networks};
 use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
-use crate::remote::{self, Caller, Location};
+use crate::remote_containers::{self, Caller, Location};
 use crate::response::{ApiResult, api_error, bad_request, json as json_response, lookup, read_bytes};
 use crate::{Api, labels};
 use rewrite::forward_and_rewrite;
@@ -43,7 +43,7 @@ pub async fn handle(
     let is_found = matches!(call.request.extensions().get(), Some(Caller::Manager(_)));
     let location = match is_found {
         true => Location::Local(None),
-        false => remote::locate(api, reference).await?,
+        false => remote_containers::locate(api, reference).await?,
     };
     match location {
         Location::Local(None) => handle_local(api, method, segments, call, query).await,
@@ -52,7 +52,7 @@ pub async fn handle(
             call.path = format!("/{}", segments.join("/"));
             handle_local(api, method, &segments, call, query).await
         }
-        Location::Remote(remote) => remote::send(api, call, &remote, action).await,
+        Location::Remote(remote) => remote_containers::send(api, call, &remote, action).await,
     }
 }
 

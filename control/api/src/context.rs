@@ -7,12 +7,12 @@ use skep_orchestrator::state::ClusterState;
 use tokio_util::sync::CancellationToken;
 
 use crate::daemon::{ApiError, Membership, NodeDaemon};
+use crate::dashboard_stream::shared_state::Watch;
 use crate::events::log::EventLog;
 use crate::io::engine::Engine;
-use crate::remote::Execs;
+use crate::remote_containers::Execs;
+use crate::resource_usage::cache::UsageCache;
 use crate::response::require_manager;
-use crate::usage::cache::UsageCache;
-use crate::watch::shared_state::Watch;
 
 pub struct Api {
     pub daemon: Arc<dyn NodeDaemon>,

@@ -19,7 +19,7 @@ use crate::daemon::ApiError;
 use crate::io::engine::read_from_node;
 use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::swarm::set_labels;
-use crate::{Api, remote};
+use crate::{Api, remote_containers};
 
 /// The endpoint where a node reports the state of its DNS ports.
 const STATUS_ENDPOINT: &str = "dns/answering";
@@ -122,7 +122,7 @@ async fn query_node(api: &Api, node_id: &str) -> Result<ZoneServerStatus, String
         return status.ok_or_else(|| "its network is not up".to_string());
     }
     let path = format!("/skep/{STATUS_ENDPOINT}");
-    let response = remote::get(api, node_id, &path).await;
+    let response = remote_containers::get(api, node_id, &path).await;
     let response = response.map_err(|error: ApiError| error.message)?;
     let body = read_from_node(response.into_body(), &path).await;
     let body = body.map_err(|error| error.to_string())?;

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::daemon::ApiError;
 use crate::response::{ApiResult, BoxError, channel_body, require_manager, with_content_type};
-use crate::{Api, remote};
+use crate::{Api, remote_containers};
 
 /// The number of line batches buffered for a slow reader. Further batches are dropped.
 const CHANNEL_CAPACITY: usize = 64;
@@ -163,7 +163,9 @@ async fn read_node(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) 
 }
 
 async fn read_remote(api: &Api, node_id: &str, sender: &mpsc::Sender<Bytes>) -> Result<(), ApiError> {
-    let mut body = remote::get(api, node_id, "/skep/flow").await?.into_body();
+    let mut body = remote_containers::get(api, node_id, "/skep/flow")
+        .await?
+        .into_body();
     let mut buffer = BytesMut::new();
     while let Some(Ok(frame)) = body.frame().await {
         let Ok(data) = frame.into_data() else { continue };

@@ -14,38 +14,38 @@ mod core;
 mod cron;
 mod daemon;
 mod dashboard;
+mod dashboard_stream;
 mod dns;
 mod events;
 mod explain;
 mod flows;
 mod gateway;
-mod import;
 mod ingress;
 mod io;
 mod join_tokens;
 mod labels;
 mod logs;
 mod metrics;
+mod migration;
 mod networks;
 mod nodes;
 pub mod overlays;
 mod port_forward;
 mod proxy;
-mod recovery;
-mod remote;
+mod remote_containers;
+mod resource_usage;
 mod response;
 mod route;
 mod secrets_configs;
 mod services;
 mod swarm;
+mod swarm_backup;
 mod system;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod upgrade;
-mod usage;
 mod volumes;
-mod watch;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -68,23 +68,23 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use context::Api;
+use dashboard_stream::shared_state::Watch;
 use events::log::EventLog;
 use io::engine::Engine;
 use io::linger::{Lingering, RefusedFlag};
-use remote::{Caller, Execs};
+use remote_containers::{Caller, Execs};
+use resource_usage::cache::UsageCache;
 use response::{ApiResult, Body, api_error, error_response};
-use usage::cache::UsageCache;
-use watch::shared_state::Watch;
 
-pub use self::core::moves::{MoveRow, Proposal, ProposedMove};
+pub use self::core::move_proposal::{MoveRow, Proposal, ProposedMove};
 pub use daemon::{
     Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
     NodeDaemon,
 };
 pub use logs::container_log;
-pub use remote::InboundTunnel;
+pub use remote_containers::InboundTunnel;
+pub use resource_usage::fetch_node_usage;
 pub use route::is_swarm_path;
-pub use usage::fetch_node_usage;
 pub use volumes::moves::MoveRequest;
 
 /// How long open requests may take to finish at shutdown. Streams in follow mode never end by themselves.

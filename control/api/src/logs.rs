@@ -1,6 +1,6 @@
 //! Serves `docker service logs` for a service or a task. Checks `--tail` and `--since`, and passes the
 //! options on. `logs/collector.rs` selects the tasks and reports missing logs, `logs/follow.rs` implements
-//! `--follow`, and `core/log.rs` formats the lines.
+//! `--follow`, and `core/log_rewriter.rs` formats the lines.
 //!
 //! If one log cannot be read, the client still gets the others, and the stream ends with Swarm's warning.
 

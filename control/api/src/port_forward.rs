@@ -11,7 +11,7 @@ use crate::Api;
 use crate::core::query::Query;
 use crate::core::remote_access::{forward_target, task_container_id};
 use crate::proxy::{ApiRequest, bridge};
-use crate::remote::{self, Caller};
+use crate::remote_containers::{self, Caller};
 use crate::response::{ApiResult, api_error, bad_request, empty_body};
 
 /// The response header that names the task and its node, for display.
@@ -36,7 +36,7 @@ pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: ApiReque
         let response = open_local(api, task_container_id(task), port, call).await;
         response.map_err(|error| api_error(StatusCode::BAD_GATEWAY, format!("{description}: {error}")))?
     } else {
-        remote::forward(api, &state, task, port, call).await?
+        remote_containers::forward(api, &state, task, port, call).await?
     };
     if let Ok(description) = HeaderValue::from_str(&description) {
         response.headers_mut().insert(TASK_HEADER, description);

@@ -12,12 +12,12 @@ use skep_model::PayloadKind;
 use crate::core::query::{Query, decode};
 use crate::core::version;
 use crate::proxy::{ApiRequest, proxy_request};
-use crate::remote::{self, Caller, caller_uid};
+use crate::remote_containers::{self, Caller, caller_uid};
 use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::{
-    Api, containers, cron, dashboard, dns, events, explain, flows, gateway, import, ingress, join_tokens,
-    logs, metrics, networks, nodes, port_forward, recovery, secrets_configs, services, swarm, system, tasks,
-    upgrade, usage, volumes, watch,
+    Api, containers, cron, dashboard, dashboard_stream, dns, events, explain, flows, gateway, ingress,
+    join_tokens, logs, metrics, migration, networks, nodes, port_forward, resource_usage, secrets_configs,
+    services, swarm, swarm_backup, system, tasks, upgrade, volumes,
 };
 
 /// Parses the request target, and calls the matching handler.
@@ -43,7 +43,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         api.daemon.wait_started().await;
     }
     if let Some(Caller::Manager(tunnel)) = call.request.extensions().get().cloned() {
-        remote::check(api, &tunnel, method.as_str(), &segments).await?;
+        remote_containers::check(api, &tunnel, method.as_str(), &segments).await?;
     }
     match (method.as_str(), segments.as_slice()) {
         ("GET" | "HEAD", ["_ping"]) => system::ping(api, &method).await,
@@ -74,7 +74,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("GET", ["skep", "explain", reference]) => explain::show(api, reference).await,
         ("GET", ["skep", "forward", reference]) => port_forward::open(api, reference, &query, call).await,
         ("GET", ["skep", "containers"]) => tasks::containers(api, &query).await,
-        ("GET", ["skep", "measures"]) => usage::show(api).await,
+        ("GET", ["skep", "measures"]) => resource_usage::show(api).await,
         (_, ["skep", "volumes", rest @ ..]) => {
             volumes::all_nodes::handle(api, &method, rest, &query, caller_uid(&call)).await
         }
@@ -85,7 +85,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("POST", ["skep", "metrics"]) => metrics::update_settings(api, call.request.into_body()).await,
         ("GET", ["skep", "flow"]) => flows::stream_local(api).await,
         ("GET", ["skep", "flows"]) => flows::stream_all(api).await,
-        ("GET", ["skep", "watch"]) => watch::stream(api, &query).await,
+        ("GET", ["skep", "watch"]) => dashboard_stream::stream(api, &query).await,
         ("POST", ["skep", "ui"]) => dashboard::update_settings(api, call.request.into_body()).await,
         ("GET", ["skep", "upgrade"]) => upgrade::show(api).await,
         ("POST", ["skep", "upgrade", "finish"]) => upgrade::finish(api).await,
@@ -93,9 +93,9 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("POST", ["skep", "swarm", "tokens"]) => join_tokens::create(api, call.request.into_body()).await,
         ("DELETE", ["skep", "swarm", "tokens", id]) => join_tokens::remove(api, id).await,
         ("POST", ["skep", "backup" | "restore" | "reconnect", ..]) => {
-            recovery::handle(api, &segments[1..], call.request.into_body()).await
+            swarm_backup::handle(api, &segments[1..], call.request.into_body()).await
         }
-        ("POST", ["skep", "import"]) => import::propose(api, call.request.into_body()).await,
+        ("POST", ["skep", "import"]) => migration::propose(api, call.request.into_body()).await,
         ("GET", ["skep", "status"]) => ok(&api.daemon.status().await),
         ("GET", ["skep", "ingress"]) => ok(&api.daemon.ingress()),
         ("GET", ["skep", "measure"]) => ok_or_not_found(api.daemon.measure().await),
@@ -115,7 +115,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         (_, ["networks", ..]) => networks::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["volumes", ..]) => volumes::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["containers", ..]) => containers::handle(api, method.as_str(), &segments, call, &query).await,
-        (_, ["exec", id, ..]) => remote::exec(api, id, call).await,
+        (_, ["exec", id, ..]) => remote_containers::exec(api, id, call).await,
         _ => proxy_request(api, call).await,
     }
 }

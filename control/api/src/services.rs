@@ -14,13 +14,13 @@ use skep_orchestrator::network::{allow_list, dns_zones};
 use skep_orchestrator::overview::ServiceStatus;
 use skep_orchestrator::state::mode_of;
 use skep_orchestrator::volume::moves;
-use skep_orchestrator::{defaults, gateway, validate};
+use skep_orchestrator::{gateway, service_defaults, validate};
 
 use crate::core::container::is_predefined;
 use crate::core::dto::service::ServiceDto;
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
-use crate::core::{find, image, names, unsupported, version_gate};
+use crate::core::{find, image, name_generator, unsupported, versioned_options};
 use crate::daemon::ApiError;
 use crate::response::{
     ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_response, json_array,
@@ -58,7 +58,7 @@ pub async fn inspect(api: &Api, reference: &str, query: &Query) -> ApiResult {
     let (_, service) = lookup(&manager, |state| find::service(state, reference)).await?;
     let mut dto = ServiceDto::from(service.as_ref());
     if with_defaults {
-        defaults::insert(dto.spec.to_mut());
+        service_defaults::insert(dto.spec.to_mut());
     }
     ok(&dto)
 }
@@ -73,7 +73,7 @@ async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<Se
         return Err(bad_request("unsupported runtime"));
     }
     let mut spec = decode(value)?;
-    version_gate::adjust(version, &mut spec);
+    versioned_options::adjust(version, &mut spec);
     normalize_container(&mut spec)?;
     Ok(spec)
 }
@@ -104,7 +104,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
     spec.task.container.registry_auth = registry_auth(&parts.headers);
     if spec.name.is_empty() {
         let state = manager.state().borrow().clone();
-        spec.name = names::generate(rand::random(), |name| state.service_named(name).is_some());
+        spec.name = name_generator::generate(rand::random(), |name| state.service_named(name).is_some());
     }
     let id = object_id(rand::random());
     let mut response = json!({"ID": id});

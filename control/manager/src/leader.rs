@@ -31,11 +31,11 @@ pub mod members;
 pub mod membership_repair;
 pub mod planner;
 pub mod probe_key;
-pub mod progress;
 pub mod reachability;
 pub mod reports;
 pub mod root_rotation;
 pub mod stale_joins;
+pub mod task_release;
 #[cfg(test)]
 mod tests;
 pub mod throttle;

@@ -18,7 +18,7 @@ mod clock;
 #[cfg(test)]
 mod fuzz;
 mod leader;
-pub mod leader_task;
+pub mod leader_jobs;
 mod manager;
 mod node_requests;
 mod raft;
@@ -48,7 +48,7 @@ pub use rpc::peer_tls::{accept_peer, connect_peer};
 pub use manager::{Manager, ManagerApi};
 pub use node_requests::{LogError, NodeLog};
 pub use raft::group::{Leader, LogStats};
-pub use raft::inspect::{Inspector, RaftStatus, observe};
+pub use raft::inspector::{Inspector, RaftStatus, observe};
 pub use raft::propose::{ControlError, LOSS_OF_QUORUM};
 
 // Creating and joining a swarm, and starting its manager.
@@ -57,10 +57,10 @@ pub use run::files::MemberInfo;
 pub use run::force_new_cluster::force_new_cluster;
 pub use run::init::{InitParams, init, new_keys};
 pub use run::join::{JoinParams, join};
+pub use run::membership_change::Step;
 pub use run::promote::{demote, join_raft, promote};
 pub use run::restore::restore;
 pub use run::start::RunningManager;
-pub use run::step::Step;
 
 /// A node's stored swarm data.
 pub mod state_dir {

@@ -10,18 +10,18 @@
 //! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type
 //!   parameters), [`record`] (their encoding), [`batch`] (several commands in one entry), [`halt`] (why a
 //!   manager stopped).
-//! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`state_machine`] (the state and its snapshot),
-//!   [`store`] (opens them all), [`seed`] (the store of a restored backup), [`snapshots`] (when to take a
-//!   snapshot).
+//! - On disk: [`store_encryption`] (encryption), [`log`] (log and vote), [`state_machine`] (the state and its
+//!   snapshot), [`store`] (opens them all), [`restored_store`] (the store of a restored backup),
+//!   [`snapshots`] (when to take a snapshot).
 //! - Between managers: [`network`] sends requests, [`handlers`] handles them. [`leader_lease`] and
 //!   [`election`] (elections), [`heartbeat_rounds`] (counts heartbeat responses), [`request_ids`],
 //!   [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's progress), [`health`]
 //!   (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all addresses have changed).
 //! - Detecting disk rollbacks: [`lineage`] (which leader wrote what), [`high_water_mark`] (the newest entry
-//!   known to be committed), [`history`] (combines these two), [`confirmed`] (what each member confirmed to
-//!   this leader), [`rollback_detection`] (queries the other managers), [`admission`] (filters requests
-//!   before openraft), [`audit`] (hashes of the state).
-//! - For the simulation: [`inspect`].
+//!   known to be committed), [`history`] (combines these two), [`confirmed_entries`] (what each member
+//!   confirmed to this leader), [`rollback_detection`] (queries the other managers), [`admission`] (filters
+//!   requests before openraft), [`audit`] (hashes of the state).
+//! - For the simulation: [`inspector`].
 
 pub mod admission;
 pub mod audit;
@@ -29,7 +29,7 @@ pub mod batch;
 pub mod batcher;
 pub mod catch_up;
 pub mod clock_sync;
-pub mod confirmed;
+pub mod confirmed_entries;
 pub mod election;
 pub mod group;
 pub mod halt;
@@ -39,7 +39,7 @@ pub mod heartbeat;
 pub mod heartbeat_rounds;
 pub mod high_water_mark;
 pub mod history;
-pub mod inspect;
+pub mod inspector;
 pub mod leader_lease;
 pub mod leader_transfer;
 pub mod lineage;
@@ -49,12 +49,12 @@ pub mod peer_discovery;
 pub mod propose;
 pub mod record;
 pub mod request_ids;
+pub mod restored_store;
 pub mod rollback_detection;
 pub mod runtime;
-pub mod seal;
-pub mod seed;
 pub mod snapshots;
 pub mod state_machine;
 pub mod store;
+pub mod store_encryption;
 pub mod timing;
 pub mod types;

@@ -14,11 +14,11 @@ pub mod force_new_cluster;
 pub mod init;
 pub mod integrity;
 pub mod join;
+pub mod membership_change;
 pub mod promote;
 pub mod restore;
 pub mod retained_store;
 pub mod start;
-pub mod step;
 
 #[cfg(test)]
 mod tests;

@@ -1,17 +1,17 @@
 //! The managers' side of calls between nodes. In `server/`, `listener.rs` sets the connection timeouts,
-//! `authorization.rs` decides who may call, `budget.rs` limits each node, `admission.rs` limits callers
+//! `authorization.rs` decides who may call, `node_budget.rs` limits each node, `admission.rs` limits callers
 //! without a certificate, and `ca.rs` issues certificates.
 
 mod admission;
 mod authorization;
-mod budget;
 mod ca;
 mod control;
 mod heartbeat;
-mod joining;
+mod join_token_check;
 mod listener;
 mod logs;
 mod membership;
+mod node_budget;
 mod raft;
 mod reverse_tunnel;
 mod session;
@@ -26,7 +26,7 @@ use crate::node_requests::NodeRequests;
 use crate::raft::group::Group;
 use crate::raft::heartbeat::Heartbeats;
 use crate::raft::propose::Proposer;
-use crate::rpc::gate::Gate;
+use crate::rpc::connection_gate::Gate;
 use admission::AdmissionControl;
 
 pub use authorization::Authorizer;

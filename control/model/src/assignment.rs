@@ -18,13 +18,13 @@ pub use set::{Assignment, AssignmentChanges, Assignments, AssignmentsKind, Assig
 use super::object::*;
 use super::spec::*;
 use crate::address::Address;
+use crate::cloud_provider::ProviderStatus;
 use crate::container::Driver;
+use crate::copy_on_write::Shared;
 use crate::json::{Labels, StringEnum};
+use crate::manager_roster::ManagerId;
 use crate::network::IpamConfig;
-use crate::provider::ProviderStatus;
-use crate::shared::Shared;
 use crate::time::{Nanos, Timestamp};
-use crate::trust::ManagerId;
 
 /// The max size of a message between nodes, in bytes. The largest messages are Raft appends with many
 /// entries, and a node's complete set of assignments.

@@ -8,15 +8,15 @@ use prost::{Enumeration, Message};
 
 use super::spec::*;
 use crate::address::Address;
+use crate::cloud_provider::ProviderReport;
 use crate::cluster::ClusterSpec;
 use crate::container::Driver;
+use crate::copy_on_write::Shared;
 use crate::cron::CronStatus;
 use crate::join_token::JoinToken;
 use crate::json::{Labels, StringEnum};
 use crate::network::{IpamConfig, NetworkSpec};
 use crate::probe_key::ProbeKeyRotation;
-use crate::provider::ProviderReport;
-use crate::shared::Shared;
 use crate::time::Timestamp;
 use crate::update::UpdateProgress;
 
@@ -91,7 +91,7 @@ pub struct Cluster {
     #[prost(message, optional, tag = "19")]
     pub restored: Option<RestoreInfo>,
     /// The swarm's generation: a counter that increases whenever one manager continues without the other
-    /// managers (`--force-new-cluster`). See [`super::trust::LogPosition`].
+    /// managers (`--force-new-cluster`). See [`super::manager_roster::LogPosition`].
     #[prost(uint64, tag = "20")]
     pub generation: u64,
     /// The join tokens that were created with `skep swarm token`. They are valid in addition to
@@ -340,12 +340,12 @@ pub struct Service {
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
     /// The names in the service's route labels that are bound to its own stack, because they have resolved
-    /// there. See `control/orchestrator/src/gateway/bindings.rs`.
+    /// there. See `control/orchestrator/src/gateway/name_bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
     /// The import state, if the service was imported from Docker Swarm.
     #[prost(message, optional, tag = "20")]
-    pub import: Option<crate::import::ServiceImport>,
+    pub import: Option<crate::imported_service::ServiceImport>,
 }
 
 /// The name of a host, middleware or load balancer that a service's HTTP route labels refer to.

@@ -10,8 +10,8 @@ use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::container::{ContainerSpec, Driver};
+use crate::copy_on_write::Shared;
 use crate::json::{AsString, Labels, StringEnum, is_empty};
-use crate::shared::Shared;
 use crate::time::Nanos;
 use crate::update::UpdateConfig;
 

@@ -21,10 +21,10 @@ use skep_model::*;
 use super::state::*;
 use crate::network::allow_list::AllowLists;
 use crate::network::encryption::{self, EncryptionPeers};
-use crate::network::ports::fill_dynamic;
-use crate::network::{affinity, dns_zones, ingress_ipv6, routed_sources};
+use crate::network::port_limit::fill_dynamic;
+use crate::network::{affinity, container_routers, dns_zones, ingress_ipv6};
 use crate::volume::{backups, moves, replication};
-use crate::volume_data::local::{self, is_live};
+use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
 use crate::{authorization, floating_ip, gateway, metrics, rollout, root_ca, secret_config};
 
@@ -380,7 +380,7 @@ fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignment> 
         id: task.id.clone(),
         network_id: network.network_id.clone(),
         service_id: task.service_id.clone(),
-        sources: routed_sources::task_sources(state, task),
+        sources: container_routers::task_sources(state, task),
         addresses: network.addresses.clone(),
         node_index: node_index(state, &task.node_id),
         names: names.clone(),
@@ -444,7 +444,7 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<String
         ports,
         observed_state: observed_state(task),
         released: !should_run(task) && (task.withdrawn_at == 0 || released.contains(&task.id)),
-        drain: service.map_or(0, |s| match local::is_stopped_by_move(state, task) {
+        drain: service.map_or(0, |s| match local_volumes::is_stopped_by_move(state, task) {
             true => rollout::drain_for_move(&s.spec),
             false => rollout::drain(&s.spec),
         }),

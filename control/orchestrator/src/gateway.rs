@@ -1,13 +1,13 @@
 //! Decides which services get an HTTP route, and which networks the gateway joins to reach them. Managers
 //! treat the gateway as a service with the image `skep-own:gateway` and one task on each node.
-//! `gateway/hosts.rs` resolves host names in labels. `gateway/host_network.rs` handles services on the
+//! `gateway/host_names.rs` resolves host names in labels. `gateway/host_network.rs` handles services on the
 //! network `host`. The crate `ingress/gateway/` interprets everything else in the labels.
 //!
 //! The gateway's tasks join networks while they run, so a new route restarts no task.
 
-pub(super) mod bindings;
+mod host_names;
 mod host_network;
-mod hosts;
+pub(super) mod name_bindings;
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::state::*;
-use hosts::{HostIndex, stack_of};
+use host_names::{HostIndex, stack_of};
 
 /// The gateway's image. The service that uses this image is the gateway. Nodes build the image themselves.
 pub const IMAGE: &str = "skep-own:gateway";

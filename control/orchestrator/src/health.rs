@@ -20,7 +20,7 @@ use crate::state::{ClusterState, node_name, should_run};
 use crate::volume::backups::policy::{ConsistencyGroup, Policy};
 use crate::volume::backups::schedule;
 use crate::volume::replication::failover::recovery_advice;
-use crate::volume_data::local::record;
+use crate::volume_data::local_volumes::record;
 use crate::{feature_level, labels};
 
 const RULES: &[Rule] = &[

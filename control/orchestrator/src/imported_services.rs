@@ -7,7 +7,7 @@
 use skep_model::*;
 
 use crate::labels;
-use crate::placement::AFFINITY_LABEL;
+use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::{By, ClusterState, SlotKey, slot_key_of};
 
 /// The length of an imported service's start-up period. A migration starts all services at once, so in this

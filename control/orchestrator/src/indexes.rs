@@ -1,15 +1,15 @@
-//! Defines the secondary index keys of tasks, services, networks, attachments and volumes (`table.rs`). A key
-//! may depend only on its own object.
+//! Defines the secondary index keys of tasks, services, networks, attachments and volumes
+//! (`indexed_table.rs`). A key may depend only on its own object.
 
 use std::borrow::Cow;
 
 use skep_model::*;
 
-use crate::gateway::{self, bindings};
+use crate::gateway::{self, name_bindings};
+use crate::indexed_table::{By, Indexed};
 use crate::state::{has_ended, networks_of, should_run};
-use crate::table::{By, Indexed};
-use crate::volume_data::local::is_live;
-use crate::{placement, secret_config};
+use crate::volume_data::local_volumes::is_live;
+use crate::{placement_labels, secret_config};
 
 type Key<'a> = (By, Cow<'a, str>);
 
@@ -58,12 +58,12 @@ impl Indexed for Service {
         keys.extend(self.vips.iter().map(|vip| key(By::Network, &vip.network_id)));
         keys.extend(mark(By::Gateway, gateway::is_gateway(&self.spec)));
         keys.extend(
-            bindings::defined_keys(&self.spec)
+            name_bindings::defined_keys(&self.spec)
                 .into_iter()
                 .map(|name| (By::Defines, name.into())),
         );
         keys.extend(
-            bindings::referenced_keys(&self.spec)
+            name_bindings::referenced_keys(&self.spec)
                 .into_iter()
                 .map(|name| (By::RefersTo, name.into())),
         );
@@ -72,7 +72,7 @@ impl Indexed for Service {
             Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
         );
         keys.extend(mark(By::Global, is_global));
-        keys.extend(mark(By::Rebalanced, placement::is_rebalanced(self)));
+        keys.extend(mark(By::Rebalanced, placement_labels::is_rebalanced(self)));
         keys
     }
 }

@@ -4,9 +4,9 @@
 pub(crate) mod affinity;
 pub mod allow_list;
 pub mod connectivity;
+pub mod container_routers;
 pub mod dns_zones;
 pub mod encryption;
 pub mod ingress_ipv6;
-pub mod ports;
+pub mod port_limit;
 pub mod probe_key;
-pub mod routed_sources;

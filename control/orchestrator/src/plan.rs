@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::state::*;
-use crate::failures::FailureTracker;
+use crate::failure_tracker::FailureTracker;
 use crate::ipam::AddressAllocator;
 pub use round::Plan;
 use round::{MAX_STEPS_PER_ROUND, Round, Services, Slots};

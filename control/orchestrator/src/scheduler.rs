@@ -4,5 +4,5 @@
 pub(crate) mod decision_tree;
 pub(crate) mod explain;
 pub(crate) mod filter;
-pub(crate) mod loads;
 pub(crate) mod node_info;
+pub(crate) mod node_loads;

@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use crate::quarantine::{LOST_QUARANTINE_PERIOD, QUARANTINE_PERIOD, Quarantine, QuarantinedAddresses};
+pub use crate::address_quarantine::{
+    LOST_QUARANTINE_PERIOD, QUARANTINE_PERIOD, Quarantine, QuarantinedAddresses,
+};
+pub use crate::indexed_table::{By, Table};
 use crate::response_cache::ResponseCache;
 pub use crate::shared_map::Records;
 pub use crate::subnet_cache::SubnetCache;
-pub use crate::table::{By, Table};
 use skep_model::*;
 
 /// The whole state of the swarm at one Raft index. Copies of the state share their memory, so the state is

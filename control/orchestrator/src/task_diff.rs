@@ -7,7 +7,7 @@ use skep_model::*;
 
 use crate::gateway::is_gateway;
 use crate::state::{is_vip_mode, networks_of, uses_ingress};
-use crate::{constraint, defaults};
+use crate::{constraint, service_defaults};
 
 /// Whether the task's template and endpoint match the service's spec. If not, the task must be replaced.
 /// These changes are ignored:
@@ -52,8 +52,8 @@ fn same_template(desired: &TaskSpec, task: &Task, node: Option<&Node>) -> bool {
     }
     let mut desired = desired.clone();
     let mut actual = TaskSpec::clone(&task.spec);
-    defaults::insert_into_task(&mut desired);
-    defaults::insert_into_task(&mut actual);
+    service_defaults::insert_into_task(&mut desired);
+    service_defaults::insert_into_task(&mut actual);
     let state = task.status.state;
     if (TaskState::Ready as i32..=TaskState::Running as i32).contains(&state) {
         desired
@@ -86,7 +86,7 @@ mod tests {
             spec: asked.clone().into(),
             ..Task::default()
         };
-        defaults::insert_into_task(&mut asked);
+        service_defaults::insert_into_task(&mut asked);
         assert!(same_template(&asked, &task, None));
         asked.container.stop_grace_period = Some(1);
         assert!(!same_template(&asked, &task, None));

@@ -2,5 +2,5 @@
 
 pub mod backup_labels;
 pub mod bind_mounts;
-pub mod local;
+pub mod local_volumes;
 pub mod records;

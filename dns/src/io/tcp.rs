@@ -17,7 +17,7 @@ use tracing::debug;
 
 use super::frames::{read_query, write_reply};
 use crate::core::message::Transport;
-use crate::service::{Origin, Resolution, Service};
+use crate::query_handler::{Origin, Resolution, Service};
 
 pub const CONNECTION_LIMITS: Limits = Limits {
     max_total: 256,

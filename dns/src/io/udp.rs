@@ -15,7 +15,7 @@ use tracing::{debug, error, warn};
 use super::upstream::PENDING_LIMITS;
 use crate::core::message::{MAX_QUERY_SIZE, Transport};
 use crate::core::reply_cache::ReplyCache;
-use crate::service::{Origin, Resolution, Service};
+use crate::query_handler::{Origin, Resolution, Service};
 
 /// Delay before the socket is read again after an error, so that a persistent error does not cause a busy
 /// loop.

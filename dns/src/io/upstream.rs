@@ -1,5 +1,5 @@
 //! Forwards queries to other name servers, with timeouts and retries. Limits the pending queries in total and
-//! per container. `core/cache.rs` decides how long answers are cached.
+//! per container. `core/upstream_cache.rs` decides how long answers are cached.
 //!
 //! Each query has its own connected socket, so the kernel drops responses from other senders. A random port,
 //! a random id and a random mix of upper and lower case in the name make a response hard to forge (RFC 5452;
@@ -19,8 +19,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::core::cache::Cache;
 use crate::core::message::Request;
+use crate::core::upstream_cache::Cache;
 use crate::io::socket::Target;
 use crate::table::ContainerResolver;
 

@@ -1,6 +1,6 @@
 //! The layout of the flow table. Each translated flow has one entry for both directions. The layout also
 //! covers the ports of fragmented packets. `state.rs` has the idle timeouts, and
-//! `ebpf/loader/src/core/sizes.rs` decides how many flows fit.
+//! `ebpf/loader/src/core/table_sizes.rs` decides how many flows fit.
 //!
 //! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed. This key is exact,
 //! has no collisions, and does not depend on the list of tasks. Replies find the flow too, because the task's

@@ -1,6 +1,6 @@
 //! The layout of the eBPF maps that user space writes: networks, endpoints, nodes, floating IPs,
 //! published ports and allowed clients. Also limits the total number of tasks behind published ports.
-//! `ebpf/programs/src/bin/datapath/maps.rs` declares the maps, and `ebpf/loader/src/core/contents.rs`
+//! `ebpf/programs/src/bin/datapath/maps.rs` declares the maps, and `ebpf/loader/src/core/map_contents.rs`
 //! computes their contents.
 
 use crate::Address;
@@ -392,7 +392,7 @@ pub const MAX_ROWS: u32 = 1 << 19;
 /// The other half is needed because a new list is written beside the old one.
 pub const MAX_TASKS: u32 = 1 << 18;
 /// The capacity of `PUBLISHED`. The managers accept 40,000 ports
-/// (`control/orchestrator/src/network/ports.rs`), and each has up to two entries.
+/// (`control/orchestrator/src/network/port_limit.rs`), and each has up to two entries.
 pub const MAX_PUBLISHED: u32 = 1 << 17;
 /// The max number of entries in `PUBLISHED` for ports with [`published::HOST`].
 pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;

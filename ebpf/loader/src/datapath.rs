@@ -6,18 +6,18 @@
 //! - `flows` counts and expires flows.
 //! - `liveness` records dead nodes, and the active node of each floating IP.
 //! - `sockets` lets local processes reach published ports.
-//! - `watch` samples packets for `skep flows`.
-//! - `routes` announces flows that are not on the node that their hash selects.
+//! - `flow_sampling` samples packets for `skep flows`.
+//! - `route_announcer` announces flows that are not on the node that their hash selects.
 
 mod attachments;
+mod dsr_test_packets;
+mod flow_sampling;
 mod flows;
-mod foreign;
 mod liveness;
-mod previous;
+mod previous_layout;
 mod publish;
-mod routes;
+mod route_announcer;
 mod sockets;
-mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,30 +25,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aya::Ebpf;
-pub use foreign::ForeignPackets;
+pub use dsr_test_packets::ForeignPackets;
 pub use liveness::Liveness;
 use skep_common::{FileError, chain};
 use skep_ebpf_common::{Config, DropReason, LAYOUT};
 
-use crate::core::contents::{Contents, contents};
-use crate::core::slots::ArrayContents;
-use crate::core::sockets::local_addresses;
+use crate::core::local_access::local_addresses;
+use crate::core::map_contents::{Contents, contents};
+use crate::core::slot_allocator::ArrayContents;
 use crate::io::attach_point::{AttachError, AttachPoint, Hook};
 use crate::io::cgroup::Group;
 use crate::io::device::{self, DeviceError};
 use crate::io::flows::ESTABLISHED;
 use crate::io::maps::{self, Maps};
-use crate::io::object::{self, OBJECT, ObjectError, Program, Source};
+use crate::io::program_loader::{self, OBJECT, ObjectError, Program, Source};
 use crate::io::raw_map::RawMapError;
 use crate::io::table::MapsError;
 use crate::io::test_run::{self, TestOutcome, TestPacket, TestRunError};
 use crate::io::{attach, bpffs, kernel};
 use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
+pub use flow_sampling::{FlowSample, Watch};
 pub use flows::FlowTables;
-use previous::PreviousLayout;
-pub use routes::FlowRoutes;
-pub use watch::{FlowSample, Watch};
+use previous_layout::PreviousLayout;
+pub use route_announcer::FlowRoutes;
 
 /// An error of the data plane's user-space half.
 #[derive(Debug, thiserror::Error)]
@@ -161,7 +161,7 @@ impl Datapath {
         maps::check(&pins)?;
         maps::share(&older, &pins)?;
         let source = source(build, &pins, config.max_flows, previous.as_ref());
-        let loaded = object::load(&source, &constants).map_err(DatapathError::from);
+        let loaded = program_loader::load(&source, &constants).map_err(DatapathError::from);
         let mut object = match loaded {
             Ok(object) => object,
             Err(error) => {
@@ -212,7 +212,7 @@ impl Datapath {
     pub fn sync(&mut self, tables: &Tables) -> Result<SyncReport, DatapathError> {
         let mut report = SyncReport::default();
         if !self.has_ipv6 && need_ipv6(tables) {
-            object::load_v6(&mut self.object, &self.pins)?;
+            program_loader::load_v6(&mut self.object, &self.pins)?;
             self.has_ipv6 = true;
         }
         let macs = macs(tables, &mut report);
@@ -287,7 +287,7 @@ impl Datapath {
     /// # Errors
     /// When the program information cannot be read.
     pub fn programs(&mut self) -> Result<Vec<(&'static str, u32, u32)>, DatapathError> {
-        Ok(object::sizes(&mut self.object)?)
+        Ok(program_loader::sizes(&mut self.object)?)
     }
 
     /// Closes the handles. With `remove`, also detaches the programs and deletes the pins, for a node that

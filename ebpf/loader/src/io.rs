@@ -1,6 +1,6 @@
 //! Access to the kernel, with one file for each kernel interface.
 
-pub mod allowed;
+pub mod allow_lists;
 pub mod attach;
 pub mod attach_point;
 pub mod bpffs;
@@ -9,12 +9,12 @@ mod clsact;
 pub mod device;
 pub mod flows;
 pub mod kernel;
-mod link;
+mod link_update;
 pub mod maps;
 pub mod netns;
-pub mod object;
 pub mod packet_socket;
 mod program_cache;
+pub mod program_loader;
 pub mod raw_map;
 pub mod table;
 pub mod test_run;

@@ -19,11 +19,11 @@ use crate::core::certificate::{CertificateError, bundle};
 use crate::core::desired::{desired_certificates, routing_table};
 use crate::core::inventory::{Inventory, Order, ParseCache, read_inventory};
 use crate::core::names::{Names, title};
+use crate::core::order_progress::Progress;
 use crate::core::order_status::{
     ORDER_TIMEOUT, OrderAction, OrderFailure, gateway_applied_index, next_action,
 };
 use crate::core::plan::{PlanInput, Step, plan};
-use crate::core::progress::Progress;
 use crate::core::rate_limit::{self, Attempt};
 use crate::core::renewal::{Renewal, Renewals};
 use crate::core::settings::{Policy, Server, policy};

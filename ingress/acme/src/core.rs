@@ -7,7 +7,7 @@
 //! - [`settings`]: whether the swarm orders certificates, and from which server.
 //! - [`desired`]: the names that services need certificates for.
 //! - [`inventory`]: the stored certificates, orders and challenge responses.
-//! - [`progress`]: an order's progress, and when it is retried.
+//! - [`order_progress`]: an order's progress, and when it is retried.
 //! - [`renewal`]: when a certificate is renewed.
 //! - [`rate_limit`]: how many orders may be placed, and which go first.
 //! - [`plan`]: the next steps.
@@ -18,9 +18,9 @@ pub mod certificate;
 pub mod desired;
 pub mod inventory;
 pub mod names;
+pub mod order_progress;
 pub(crate) mod order_status;
 pub(crate) mod plan;
-pub mod progress;
 pub(crate) mod rate_limit;
 pub(crate) mod renewal;
 pub mod settings;

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::leader_task::run_while_leader;
+use skep_manager::leader_jobs::run_while_leader;
 use skep_manager::{Clock, Manager};
 use tokio::sync::watch;
 use tokio::time::sleep;

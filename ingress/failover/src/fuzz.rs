@@ -11,7 +11,7 @@ use skep_fuzz::{Format, Target, reach};
 use crate::core::lease::Environment;
 use crate::core::lease_status::Reason;
 use crate::core::message::{Claim, ClaimResponse, MAX_LEN, Message, Part, Tenure, Verdict};
-use crate::core::node::Node;
+use crate::core::node_state::Node;
 use crate::core::probe_spec::{Lease, Peer, ProbeSpec};
 
 const NODES: [u32; 3] = [1, 2, 3];

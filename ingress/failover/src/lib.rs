@@ -1,6 +1,6 @@
 //! Probes: small UDP packets by which nodes notice that another node is dead, and agree on who holds a
 //! floating IP. `core/detector/timeout.rs` decides how soon a dead node is noticed, and
-//! `core/lease/owner.rs` decides who gets an address and when.
+//! `core/lease/claiming.rs` decides who gets an address and when.
 //!
 //! The probes detect a dead node quickly, and the managers detect it slowly. The probes never move tasks.
 //! When several peers stop receiving from a node, it is *marked* as dead, and look-ups skip its tasks until
@@ -10,9 +10,9 @@
 //! - [`core::message`] encodes a datagram, and signs it with the swarm's key ([`core::keys`]).
 //! - [`core::detector`] decides which nodes are alive.
 //! - [`core::lease`] decides which node holds an address.
-//! - [`core::withdrawn`] tracks the tasks that other nodes report as ended.
-//! - [`core::node`] combines these parts, with one clock, an outbox and a list of events.
-//! - [`io::socket`] starts the thread, and offers the results on watch channels.
+//! - [`core::ended_tasks`] tracks the tasks that other nodes report as ended.
+//! - [`core::node_state`] combines these parts, with one clock, an outbox and a list of events.
+//! - [`io::probe_handle`] starts the thread, and offers the results on watch channels.
 //! - [`io::thread`] sends and receives with high priority ([`io::priority`]). The thread gets its
 //!   configuration from a watch channel, and reports each result to the [`Sink`] first.
 
@@ -27,5 +27,5 @@ pub use self::core::keys::Keys;
 pub use self::core::lease_status::{LeaseStatus, Reason};
 pub use self::core::path_fault::{PathFault, Silence};
 pub use self::core::probe_spec::{Lease, Peer, ProbeSpec};
-pub use io::sink::Sink;
-pub use io::socket::{DEFAULT_PORT, Probe, ProbeConfig, ProbeError, start};
+pub use io::callbacks::Sink;
+pub use io::probe_handle::{DEFAULT_PORT, Probe, ProbeConfig, ProbeError, start};

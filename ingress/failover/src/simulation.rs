@@ -2,9 +2,9 @@
 //! rotation.
 
 mod chaos;
+mod failure_detection;
 mod keys;
 mod leases;
-mod marks;
 mod sim;
 
 /// The seeds for a test. `SKEP_SEEDS` overrides their number, and `SKEP_SEED` sets the first seed.

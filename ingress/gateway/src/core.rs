@@ -1,35 +1,35 @@
 //! The gateway's logic as pure functions, which use no clock, randomness, file or socket. In reading order:
 //! - [`request`] defines requests and responses, and [`path`] normalizes paths. [`proxy_protocol`] parses a
 //!   load balancer's header.
-//! - [`rule`] handles routing rules such as ``Host(`a.example.com`)``, and [`pattern`] handles regular
+//! - [`rule`] handles routing rules such as ``Host(`a.example.com`)``, and [`go_regex`] handles regular
 //!   expressions in Go's syntax.
-//! - [`known_labels`] lists the known labels, [`labels`] parses them, and [`problem`] describes mistakes in
-//!   them.
-//! - [`middlewares`] implements passwords, redirects, headers and limits. [`chain`] runs a router's
-//!   middlewares.
+//! - [`known_labels`] lists the known labels, [`labels`] parses them, and [`label_problem`] describes
+//!   mistakes in them.
+//! - [`middlewares`] implements passwords, redirects, headers and limits. [`middleware_chain`] runs a
+//!   router's middlewares.
 //! - [`framing`] refuses ambiguous requests. [`request_target`] percent-encodes request targets.
-//!   [`forwarding`] sets the forwarding headers.
-//! - [`balance`] chooses a task. [`compression`] chooses the responses to compress. [`eviction`] chooses what
-//!   a full gateway evicts.
+//!   [`forwarding_headers`] sets the forwarding headers.
+//! - [`load_balancing`] chooses a task. [`compression`] chooses the responses to compress. [`eviction`]
+//!   chooses what a full gateway evicts.
 //! - [`settings`] reads the labels `skep.gateway.*`. [`table`] finds the router for a request.
-//! - [`meter`] counts requests, and [`report`] describes the routes for users.
+//! - [`request_counters`] counts requests, and [`report`] describes the routes for users.
 
-pub(crate) mod balance;
-pub mod chain;
 pub(crate) mod compression;
 pub(crate) mod eviction;
-pub(crate) mod forwarding;
+pub(crate) mod forwarding_headers;
 pub(crate) mod framing;
+pub(crate) mod go_regex;
 pub mod known_labels;
+pub mod label_problem;
 pub(crate) mod labels;
-pub(crate) mod meter;
+pub(crate) mod load_balancing;
+pub mod middleware_chain;
 pub mod middlewares;
 pub(crate) mod path;
-pub(crate) mod pattern;
-pub mod problem;
 pub(crate) mod proxy_protocol;
 pub mod report;
 pub mod request;
+pub(crate) mod request_counters;
 pub(crate) mod request_target;
 pub(crate) mod rule;
 pub mod settings;

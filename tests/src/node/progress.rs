@@ -1,5 +1,6 @@
 //! Waits until all nodes have applied the swarm's state. The managers know of a change before the nodes'
-//! published ports, DNS and firewalls do. The agent's side is `agent/node/src/daemon/progress.rs`.
+//! published ports, DNS and firewalls do. The agent's side is
+//! `agent/node/src/daemon/applied_index_report.rs`.
 
 use std::collections::BTreeMap;
 use std::fs;

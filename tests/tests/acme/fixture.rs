@@ -13,7 +13,7 @@ use skep_manager::{
     Clock, Credentials, InitParams, Manager, NodeMessage, NodeStatus, RunningManager, SessionConfig,
     SessionEvent, init, start_session,
 };
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::*;
 use skep_orchestrator::feature_level;
 use skep_orchestrator::gateway::IMAGE;

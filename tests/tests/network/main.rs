@@ -451,7 +451,7 @@ fn endpoints_outlive_the_agent(fixture: &Fixture) -> Result<()> {
 /// An empty file stays.
 fn a_container_that_has_ended_needs_no_names(_: &Fixture) -> Result<()> {
     let unmounted = tempfile::NamedTempFile::new()?;
-    let released = skep_network::io::sandbox::remove_redirect(unmounted.path());
+    let released = skep_network::io::container_sockets::remove_redirect(unmounted.path());
     Ok(tokio::runtime::Runtime::new()?.block_on(released)?)
 }
 

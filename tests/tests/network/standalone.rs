@@ -56,7 +56,7 @@ pub fn tunnel() -> Result<()> {
         ..
     } = Command::parse();
     let runtime = tokio::runtime::Runtime::new()?;
-    Ok(runtime.block_on(skep_wireguard::process::run(address, &socket))?)
+    Ok(runtime.block_on(skep_wireguard::userspace_device::run(address, &socket))?)
 }
 
 /// Returns a dummy identity. Only DNS over TLS for outside clients presents a certificate.

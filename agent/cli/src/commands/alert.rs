@@ -19,7 +19,7 @@ use skep_model::duration;
 use skep_monitoring::alerts::core::status::{AlertRow, AlertStatus};
 use skep_monitoring::alerts::core::webhook::{WEBHOOK_LABEL, Webhook, host};
 
-use super::objects::Secret;
+use super::docker_api_types::Secret;
 use super::tables::table;
 
 #[derive(Debug, Subcommand)]

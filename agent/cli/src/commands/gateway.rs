@@ -18,7 +18,7 @@ use skep_host::{say, say_error};
 use skep_orchestrator::gateway::{IMAGE, STRICT_LABEL};
 use tokio::time::{Instant, sleep};
 
-use super::objects::Task;
+use super::docker_api_types::Task;
 use certificate::CertificateCommand;
 use preview::CONSTRAINT;
 use routes::{MiddlewareCommand, TestOptions};

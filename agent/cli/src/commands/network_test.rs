@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use self::peer::{ENCRYPTED, PLAIN, PeerOptions, PeerReport};
 use self::report::{ClientAddress, PortResult, Results, format_results};
-use super::objects::{Node, Task};
+use super::docker_api_types::{Node, Task};
 
 /// How long to wait for the results of all containers.
 const RESULTS_TIMEOUT: Duration = Duration::from_secs(40);

@@ -1,6 +1,6 @@
 //! `skep status`: summarises the swarm's health on one screen, with each problem and its remedy. Sets the
 //! line limit, and chooses the extra rows that `--all` shows. The values come from
-//! `agent/node/src/daemon/endpoints.rs`.
+//! `agent/node/src/daemon/status_endpoints.rs`.
 
 use std::path::{Path, PathBuf};
 

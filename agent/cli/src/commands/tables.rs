@@ -1,5 +1,6 @@
 //! Prints the tables of `skep floating-ip ls`, `skep net` and `skep swarm token ls`, or a message if a table
-//! is empty. Most values come from `agent/node/src/daemon/endpoints.rs`. `skep status` is in `status.rs`.
+//! is empty. Most values come from `agent/node/src/daemon/status_endpoints.rs`. `skep status` is in
+//! `status.rs`.
 
 use comfy_table::{Row, Table, presets};
 use skep_host::setting::Setting;

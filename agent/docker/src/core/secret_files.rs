@@ -3,7 +3,7 @@
 //! `task_files.rs` writes the files.
 
 use bytes::Bytes;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::{ContainerSpec, FileTarget, PayloadKind, TaskAssignment, payload_key};
 use skep_orchestrator::secret_config::references;
 use skep_orchestrator::template::spec::{ExpandError, expand_spec};

@@ -1,5 +1,5 @@
-//! Pulls an image with its service's registry credentials. A name without a tag means `latest`. `pulls.rs`
-//! sets the timeout.
+//! Pulls an image with its service's registry credentials. A name without a tag means `latest`.
+//! `shared_pulls.rs` sets the timeout.
 //!
 //! An image named by a digest is not pulled if the node already has it. An image named by a tag is always
 //! pulled, because the tag may have moved (moby daemon/cluster/executor/container/adapter.go `pullImage`).

@@ -7,7 +7,7 @@ use std::path::Path;
 use bollard::models::{ContainerSummary, Volume, VolumeCreateRequest};
 use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
 use skep_model::Mount;
-use skep_orchestrator::placement::is_local_volume;
+use skep_orchestrator::placement_labels::is_local_volume;
 
 use super::create::{CreateParams, label};
 use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, ignore_not_found, with_timeout};

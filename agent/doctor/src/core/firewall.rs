@@ -9,8 +9,8 @@ use skep_model::api::finding::Finding;
 use skep_network::core::constants::RESOLVER;
 use skep_network::core::links::HOST_NAME;
 
+use super::firewall_verdict::{Action, Packet, RuleMatch, Table, dropped_by};
 use super::open_ports::{self, Frontend};
-use super::rule_eval::{Action, Packet, RuleMatch, Table, dropped_by};
 use super::{iptables, nft};
 
 /// Docker's chain for the user's own rules.

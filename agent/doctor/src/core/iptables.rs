@@ -3,7 +3,7 @@
 
 use skep_host::core::iptables::split_words;
 
-use super::rule_eval::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
+use super::firewall_verdict::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
 
 /// Parses the `filter` table, and records for each rule whether it matches `packet`. Returns `None` if the
 /// text has no such table.
@@ -113,7 +113,7 @@ fn has_port(range: &str, port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::rule_eval::dropped_by;
+    use crate::core::firewall_verdict::dropped_by;
 
     /// The rules that ufw 0.36.2 installs. They allow SSH.
     const UFW: &str = include_str!("recorded/ufw.txt");

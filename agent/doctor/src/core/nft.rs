@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::rule_eval::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
+use super::firewall_verdict::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
 
 /// Returns the tables, keyed by `family name`. Includes only the families that IPv4 packets traverse.
 pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
@@ -151,7 +151,7 @@ fn match_port(right: &Value, port: u16) -> RuleMatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::rule_eval::dropped_by;
+    use crate::core::firewall_verdict::dropped_by;
 
     /// The output of nft 1.0.6 for a typical server's table.
     const RULESET: &str = r#"{"nftables": [

@@ -1,6 +1,7 @@
 //! Chooses the addresses that a node advertises and listens on, from `--advertise-addr`, `--listen-addr`,
 //! `--data-path-addr` and the default port. Fails if it finds no candidate address, or several. Follows moby
-//! (daemon/cluster/listen_addr.go). `agent/node/src/core/nic.rs` handles later address changes.
+//! (daemon/cluster/listen_addr.go). `agent/node/src/core/replacement_address.rs` handles later address
+//! changes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

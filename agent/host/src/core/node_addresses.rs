@@ -1,6 +1,6 @@
 //! Chooses a node's addresses for `--force-new-cluster` and `skep swarm reconnect`. The node keeps a stored
 //! address if this host has it, and replaces the addresses that belonged to a lost host. `address.rs` checks
-//! the options, and `agent/node/src/core/nic.rs` handles DHCP changes.
+//! the options, and `agent/node/src/core/replacement_address.rs` handles DHCP changes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -12,8 +12,8 @@ use skep_model::*;
 use skep_orchestrator::state::{By, ClusterState, is_job, replicas_of};
 
 use super::inventory::{Inventory, TaskContainer};
-use super::requirements::{has_host_data, has_variable_source, is_global};
-use super::serving::not_running_in_docker;
+use super::service_requirements::{has_host_data, has_variable_source, is_global};
+use super::serving_swarm::not_running_in_docker;
 use super::swarmkit::{OldService, OldSwarm};
 
 /// The inventory of each host, by node id.

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::placement::is_local_volume;
+use skep_orchestrator::placement_labels::is_local_volume;
 use skep_orchestrator::state::{ClusterState, node_name};
 
-use super::groups::{Group, groups};
-use super::notes::lines;
-use super::requirements::{host_data, is_global};
+use super::loss_notes::lines;
+use super::service_groups::{Group, groups};
+use super::service_requirements::{host_data, is_global};
 use super::swarmkit::OldSwarm;
 use super::translate::Translation;
 

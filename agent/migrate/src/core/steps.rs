@@ -1,18 +1,18 @@
 //! Splits the migration of a multi-host swarm into ordered steps. Workers go first, and the manager that runs
 //! the command goes last.
 //!
-//! A group of services (`groups.rs`) runs in one of the two swarms. That swarm must have the group's data,
-//! and a host for each of its services (`requirements.rs`). Hosts are migrated together if splitting them
-//! would leave a group that neither swarm can run. The command executes the first step, rereads the old
-//! swarm, and plans again.
+//! A group of services (`service_groups.rs`) runs in one of the two swarms. That swarm must have the group's
+//! data, and a host for each of its services (`service_requirements.rs`). Hosts are migrated together if
+//! splitting them would leave a group that neither swarm can run. The command executes the first step,
+//! rereads the old swarm, and plans again.
 
 use std::collections::BTreeSet;
 
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, node_name};
 
-use super::groups::{Group, groups};
-use super::requirements::{can_run_on, data_hosts, in_both_swarms, may_overlap};
+use super::service_groups::{Group, groups};
+use super::service_requirements::{can_run_on, data_hosts, in_both_swarms, may_overlap};
 use super::swarmkit::OldTask;
 
 type Ids = BTreeSet<String>;

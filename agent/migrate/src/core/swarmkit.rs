@@ -6,11 +6,11 @@
 //! `docker stack deploy` changes nothing.
 
 mod cluster;
-mod common;
 mod container;
 mod network;
 mod node;
 mod service;
+mod shared_messages;
 mod task;
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use skep_model::*;
 
 pub use self::service::OldService;
 pub use self::task::OldTask;
-use super::notes::{Loss, Notes};
+use super::loss_notes::{Loss, Notes};
 use super::protobuf::{self, FieldIssue, Message};
 use super::store::{Kind, Store, title};
 
@@ -54,7 +54,7 @@ impl OldSwarm {
         }
         for ((kind, id), object) in &store.objects {
             old.titles.insert(id.clone(), title(*kind, object));
-            let meta = Message::parse(object).map(|mut object| common::meta(&mut object));
+            let meta = Message::parse(object).map(|mut object| shared_messages::meta(&mut object));
             old.last_changed_at = old.last_changed_at.max(meta.unwrap_or_default().updated_at);
             old.add(*kind, object);
         }
@@ -71,8 +71,8 @@ impl OldSwarm {
             Kind::Cluster => self.cluster = reader.read_lossy(cluster::cluster),
             Kind::Node => self.nodes.push(reader.read_lossy(node::node)),
             Kind::Network => self.networks.extend(reader.read_strict(network::network)),
-            Kind::Secret => self.payloads.extend(reader.read_strict(common::secret)),
-            Kind::Config => self.payloads.extend(reader.read_strict(common::config)),
+            Kind::Secret => self.payloads.extend(reader.read_strict(shared_messages::secret)),
+            Kind::Config => self.payloads.extend(reader.read_strict(shared_messages::config)),
             Kind::Service => self.services.extend(reader.read_strict(service::service)),
             Kind::Task => self.tasks.push(reader.read_lossy(task::task)),
             Kind::Volume | Kind::Resource | Kind::Extension => {

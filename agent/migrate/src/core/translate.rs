@@ -23,8 +23,8 @@ pub use self::builder::TranslateOptions;
 use self::builder::{Builder, builtin};
 pub(crate) use self::services::with_allocated_ports;
 use super::firewall::{self, Firewall};
-use super::notes::{Loss, Notes};
-use super::requirements::is_global;
+use super::loss_notes::{Loss, Notes};
+use super::service_requirements::is_global;
 use super::swarmkit::OldSwarm;
 
 /// The network drivers that Skep knows. With any other driver, each node creates its own local network.

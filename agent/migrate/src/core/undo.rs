@@ -8,7 +8,7 @@
 mod desired;
 mod normalized;
 mod scope;
-mod skep_only;
+mod skep_only_features;
 mod step;
 
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ use self::normalized::{
 };
 pub use self::scope::{Scope, Services};
 pub use self::step::{Difference, Step, network_body};
-use super::notes::Loss;
+use super::loss_notes::Loss;
 use super::swarmkit::OldSwarm;
 use super::translate::{TranslateError, TranslateOptions, translate};
 
@@ -54,7 +54,7 @@ pub fn compare(skep: &ClusterState, docker: &OldSwarm, scope: &Scope) -> Result<
     comparison.compare_swarm_settings(skep);
     comparison.compare_nodes(skep);
     let mut difference = comparison.difference;
-    skep_only::add_notes(skep, docker, &desired.objects, scope, &mut difference.notes);
+    skep_only_features::add_notes(skep, docker, &desired.objects, scope, &mut difference.notes);
     difference.steps.sort_by_key(Step::rank);
     Ok(difference)
 }
@@ -228,11 +228,12 @@ impl Comparison<'_> {
         let current = self.docker.cluster.spec.with_defaults();
         let mut spec = cluster.spec.with_defaults();
         spec.name.clone_from(&current.name);
-        spec.labels.retain(|key, _| !skep_only::is_skep_label(key));
+        spec.labels
+            .retain(|key, _| !skep_only_features::is_skep_label(key));
         let skep_labels = current
             .labels
             .iter()
-            .filter(|(key, _)| skep_only::is_skep_label(key));
+            .filter(|(key, _)| skep_only_features::is_skep_label(key));
         spec.labels
             .extend(skep_labels.map(|(key, value)| (key.clone(), value.clone())));
         spec.ca.force_rotate = current.ca.force_rotate;

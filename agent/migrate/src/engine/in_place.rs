@@ -23,14 +23,14 @@ use skep_model::restore::AddressOptions;
 use skep_orchestrator::state::node_name;
 use tokio::time::{Instant, sleep};
 
-use super::common::{
-    ConsentOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm, remember_data_root, start_in_skep,
-};
+use super::encrypted_state::SealedState;
 use super::progress::{self, Counts};
 use super::retry::retry;
-use super::sealed_state::SealedState;
+use super::shared_steps::{
+    ConsentOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm, remember_data_root, start_in_skep,
+};
 use super::verify::{self, BaselineFile};
-use super::{downtime, drain, holds, inventory, swarm_dir_backup, write_back};
+use super::{downtime, drain, inventory, prune_holds, swarm_dir_backup, write_back};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::Translation;
 
@@ -141,7 +141,7 @@ pub async fn run(
 async fn finish(baseline: &BaselineFile, compared: anyhow::Result<()>) -> anyhow::Result<()> {
     compared.context(verify::FAILED)?;
     say!("\n{}", verify::PASSED);
-    holds::release().await?;
+    prune_holds::release().await?;
     baseline.delete()
 }
 
@@ -178,11 +178,11 @@ pub async fn resume_docker_swarm(reader: &mut SwarmReader, swarm_dir: &Path) -> 
     })
     .await;
     if all_run.is_ok() {
-        holds::release().await?;
+        prune_holds::release().await?;
         swarm_dir_backup::remove(&swarm_dir_backup::backup_path(swarm_dir))?;
     }
     file.delete()?;
-    all_run.context(holds::NOT_ALL_RUNNING)
+    all_run.context(prune_holds::NOT_ALL_RUNNING)
 }
 
 fn only_node(old: &OldSwarm) -> anyhow::Result<&Node> {

@@ -4,7 +4,7 @@
 //! In reading order:
 //! - `crate::core::steps` orders the steps, and `multi_host/format.rs` describes them (`plan`, `status`, the
 //!   summary).
-//! - `multi_host/record.rs` persists the progress between two runs.
+//! - `multi_host/progress_record.rs` persists the progress between two runs.
 //! - `multi_host/connection.rs` connects to a host through SSH, and `multi_host/serve.rs` handles the
 //!   requests of `multi_host/protocol.rs` there.
 //! - `multi_host/migrator.rs` polls both swarms, and keeps the hosts' port forwarding up to date.
@@ -16,8 +16,8 @@ mod baseline;
 mod connection;
 mod format;
 mod migrator;
+mod progress_record;
 mod protocol;
-mod record;
 mod roles;
 pub mod serve;
 mod step;
@@ -35,22 +35,22 @@ use skep_model::{Node, NodeState, TaskState};
 use skep_orchestrator::state::node_name;
 
 use self::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
+pub use self::progress_record::MigrationRecord;
 use self::protocol::{HostRequest, Swarm};
-pub use self::record::MigrationRecord;
 use skep_client::json::{list, text};
 use skep_host::docker_socket::engine_socket;
 
-use self::record::{Host, Ids, Phase};
+use self::progress_record::{Host, Ids, Phase};
 use self::step::first_not_running;
-use super::common::{ConsentOptions, SourceOptions, SwarmReader, is_in_docker_swarm};
+use super::encrypted_state::SealedState;
 use super::engine_api::EngineApi;
 use super::progress::{self, Counts};
 use super::retry::retry;
-use super::sealed_state::SealedState;
+use super::shared_steps::{ConsentOptions, SourceOptions, SwarmReader, is_in_docker_swarm};
 use super::{inventory, verify};
-use crate::core::groups::Group;
 use crate::core::import::{ImportError, name_collisions};
-use crate::core::requirements::may_overlap;
+use crate::core::service_groups::Group;
+use crate::core::service_requirements::may_overlap;
 use crate::core::steps::Step;
 use crate::core::swarmkit::{OldSwarm, OldTask};
 

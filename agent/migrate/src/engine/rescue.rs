@@ -14,14 +14,14 @@ use skep_host::docker_socket::engine_socket;
 use skep_host::io::system::hostname;
 use skep_host::say;
 
-use super::common::{
-    ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm, start_in_skep,
-};
+use super::encrypted_state::SealedState;
 use super::engine_api::EngineApi;
 use super::in_place::is_member;
 use super::multi_host::MigrationRecord;
-use super::sealed_state::SealedState;
-use super::{holds, inventory, progress, swarm_dir_backup};
+use super::shared_steps::{
+    ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm, start_in_skep,
+};
+use super::{inventory, progress, prune_holds, swarm_dir_backup};
 use crate::core::translate::node_named;
 use crate::port_forwarding;
 
@@ -43,7 +43,7 @@ pub async fn leave(yes: bool) -> anyhow::Result<()> {
         true => inventory.local_images,
         false => BTreeSet::new(),
     };
-    holds::acquire(&images).await?;
+    prune_holds::acquire(&images).await?;
     abandon_migration(&swarm_dir).await?;
     if is_in_docker_swarm(&swarm_dir) {
         swarm_dir_backup::save(&swarm_dir, &swarm_dir.with_file_name("swarm.before-leave")).await?;
@@ -85,7 +85,7 @@ pub async fn run(
     let prompt =
         "The services start on this host. If the old swarm still runs somewhere, they then run twice. Go on?";
     reader.confirm_plan(&old, &translated, &consent, prompt)?;
-    holds::acquire(&holds::service_images(&translated.backup.state)).await?;
+    prune_holds::acquire(&prune_holds::service_images(&translated.backup.state)).await?;
     start_in_skep(&translated.backup, addresses.into()).await?;
     abandon_migration(&local_swarm_dir).await?;
     say!("This host is the only manager now.\n");
@@ -114,7 +114,7 @@ pub async fn release(yes: bool) -> anyhow::Result<()> {
         )?;
         port_forwarding::clear().await?;
     }
-    holds::release().await?;
+    prune_holds::release().await?;
     say!("This host's volumes and images are no longer protected from pruning.");
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `skep migrate undo` on one host: returns to the Docker swarm that `skep migrate run` has preserved, and
 //! applies to it the changes made in Skep since.
 //!
-//! The command can be repeated after a crash. Skep's state is on disk (`sealed_state.rs`) before the host
+//! The command can be repeated after a crash. Skep's state is on disk (`encrypted_state.rs`) before the host
 //! leaves Skep's swarm, and stays there until Docker has applied all of it.
 
 use std::path::{Path, PathBuf};
@@ -16,14 +16,14 @@ use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 use skep_orchestrator::backup::Backup;
 
-use super::common::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm};
+use super::encrypted_state::SealedState;
 use super::in_place::{
     UNDO_INCOMPLETE, agent_info, is_member, rename, resume_docker_swarm, saved_swarm_dir, start_docker,
     start_standalone_containers, stop_docker,
 };
-use super::sealed_state::SealedState;
+use super::shared_steps::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm};
 use super::verify::BaselineFile;
-use super::{drain, holds, write_back};
+use super::{drain, prune_holds, write_back};
 use crate::core::swarmkit::OldSwarm;
 use crate::core::undo::{Difference, Scope, Step, compare};
 
@@ -131,7 +131,7 @@ async fn roll_back(
             .services
             .iter()
             .map(|service| service.spec.task.container.image.clone());
-        holds::acquire(&images.collect()).await?;
+        prune_holds::acquire(&images.collect()).await?;
         let baseline = BaselineFile::beside(swarm_dir);
         baseline.create()?;
         if let Some(skep) = running {

@@ -13,7 +13,7 @@ use skep_orchestrator::state::ClusterState;
 
 use super::retry::retry;
 use super::write_back::skep_state;
-use super::{holds, inventory};
+use super::{inventory, prune_holds};
 use crate::core::baseline::{Baseline, Inventories};
 
 /// How long tasks may take to start and to become healthy.
@@ -53,7 +53,7 @@ impl BaselineFile {
     /// Protects this host's volumes and images, and records which tasks of `swarm` run. Call this before any
     /// task stops.
     pub async fn hold_and_record(&self, swarm: &Backup) -> anyhow::Result<()> {
-        let inventory = holds::acquire(&holds::service_images(&swarm.state)).await?;
+        let inventory = prune_holds::acquire(&prune_holds::service_images(&swarm.state)).await?;
         let mut baseline = self.load()?;
         baseline.update(&swarm.state, &[(swarm.node_id.clone(), inventory)].into());
         self.store(baseline, &swarm.state)

@@ -9,7 +9,7 @@ use skep_orchestrator::state::{ClusterState, should_run};
 use super::planners::{apply, apply_at, join, open_session, settle, settle_at};
 use super::*;
 use crate::core::import::{ImportScope, import, without_services};
-use crate::core::requirements::data_hosts;
+use crate::core::service_requirements::data_hosts;
 use crate::core::undo::{Scope, Step, compare};
 
 /// A swarm with the single service `far`, which has no constraints and runs on host4. host4 is paused, and
@@ -232,7 +232,7 @@ fn scaled_up(source: &str, volumes: &[(&str, &str)], replicas: u64) -> (String, 
     }
     state.services.edit(&old.services[0].id).unwrap().spec.mode = mode(replicas);
     (
-        crate::core::notes::lines(&notes.uncertainties).concat(),
+        crate::core::loss_notes::lines(&notes.uncertainties).concat(),
         settle(&mut state),
     )
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, from_value, json};
 use skep_model::*;
 
 use super::*;
-use crate::core::notes::lines;
+use crate::core::loss_notes::lines;
 use crate::core::protobuf::Message;
 use crate::core::store::Kind;
 use crate::core::translate::TranslateError;

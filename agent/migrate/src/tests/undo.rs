@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_model::*;
+use skep_orchestrator::indexed_table::Edit;
 use skep_orchestrator::state::ClusterState;
-use skep_orchestrator::table::Edit;
 
 use super::*;
 use crate::core::undo::{Difference, Scope, Services, Step, compare};

@@ -23,7 +23,7 @@ use super::core::node_exporter::HostStats;
 use super::core::swarm::{self, TaskFailures};
 use super::core::usage::Usage;
 use super::io;
-use crate::context::{HostContext, NodeContext};
+use crate::data_sources::{HostContext, NodeContext};
 use crate::health;
 use crate::stats::io::{MemoryUse, interfaces, memory};
 use crate::stats::{measure, task_pids};

@@ -11,9 +11,9 @@ use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
 use skep_ebpf_loader::{GwbridgeEntry, UplinkEntry};
 use skep_model::GWBRIDGE;
 
+use crate::core::driver_records::{Bridges, ConnectedEndpoint};
 use crate::core::links::Snapshot;
 use crate::core::problems::Problem;
-use crate::core::records::{Bridges, ConnectedEndpoint};
 
 impl Bridges {
     pub fn gwbridge_name(&self) -> &str {

@@ -13,11 +13,11 @@ use skep_ebpf_loader::{
 
 use crate::core::bridges::first_alias;
 use crate::core::constants::RESOLVER;
+use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::host_ports::PortRecord;
 use crate::core::links::{ENDPOINT_GROUP, HOST_NAME, NAME_PREFIX};
 use crate::core::port_forwarding::host::MARK_ACCEPTED;
 use crate::core::ports::{Port, protocol_name, ranges};
-use crate::core::records::ConnectedEndpoint;
 
 /// The name of Skep's nftables table, which is in the family `inet`.
 pub const TABLE: &str = "skep";

@@ -10,8 +10,8 @@ use skep_ebpf_loader::FlowSample;
 use skep_model::{Assignments, Flow, FlowEnd, NetworkAssignment, PublishMode, Timestamp, parse_ip};
 use skep_orchestrator::network::ingress_ipv6::dual_stack;
 
+use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::ports::protocol_of;
-use crate::core::records::ConnectedEndpoint;
 
 /// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not
 /// counted.

@@ -11,14 +11,14 @@ use skep_ebpf_loader::{GwbridgeEntry, IngressEntry, NodeEntry, Protocol, Tables,
 use skep_host::core::address::Interface;
 use skep_model::{Assignments, PortConfig, PublishMode, TaskAssignment};
 
+use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::firewall::{DedicatedPort, FirewallInputs, script};
 use crate::core::host_ports::PortRecord;
 use crate::core::port_forwarding::host::HostTable;
 use crate::core::port_forwarding::rules;
 use crate::core::port_forwarding::table::{ForwardedPort, ForwardingTable, Transport};
 use crate::core::ports::Port;
-use crate::core::records::ConnectedEndpoint;
-use crate::core::{allow_lists, dns_rate_limit, sandbox, source_ports};
+use crate::core::{allow_lists, container_rules, dns_rate_limit, source_ports};
 
 /// Addresses that are reserved for documentation (RFC 5737).
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -34,8 +34,8 @@ pub fn scripts() -> [String; 5] {
     [
         host_script(),
         dns_rate_limit::script(&BTreeSet::from(outside)),
-        sandbox::dns_redirect_script(),
-        sandbox::NOTRACK_SCRIPT.to_string(),
+        container_rules::dns_redirect_script(),
+        container_rules::NOTRACK_SCRIPT.to_string(),
         port_forwarding_script(),
     ]
 }

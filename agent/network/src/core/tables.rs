@@ -23,12 +23,12 @@ use skep_model::{
 use skep_orchestrator::network::ingress_ipv6;
 
 use crate::core::constants::RESOLVER;
+use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::floating_ips::{self, Placements};
 use crate::core::links::network_mtu;
 use crate::core::ports::{Port, protocol_of};
-use crate::core::records::ConnectedEndpoint;
 use crate::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
-use crate::core::{allow_lists, peer_addresses, routers};
+use crate::core::{allow_lists, peer_addresses, router_containers};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
@@ -127,7 +127,7 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     built.tables.ingress = floating_ips::entries(inputs.floating_ip_interfaces);
     built.tables.nodes = node_entries(inputs);
     built.tables.endpoints = endpoint_entries(inputs, &networks);
-    built.tables.routers = routers::entries(inputs.assignments, &mut built.problems);
+    built.tables.routers = router_containers::entries(inputs.assignments, &mut built.problems);
     built.tables.services = service_entries(inputs, &networks);
     for published in inputs.assignments.published.values() {
         add_published_ports(inputs, published, &mut built);

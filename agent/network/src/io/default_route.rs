@@ -11,9 +11,9 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use rtnetlink::{RouteMessageBuilder, new_connection};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::records::{ConnectedEndpoint, route_placeholder};
+use crate::core::driver_records::{ConnectedEndpoint, route_placeholder};
 use crate::io::links::{LinkError, netlink_error};
-use crate::io::{namespace, sandbox};
+use crate::io::{container_sockets, namespace};
 
 /// The base metric of the default routes. Each endpoint adds its interface index to it. It is above the
 /// kernel's default of 1024, so that a default route that the task adds itself wins.
@@ -27,7 +27,7 @@ const BASE_METRIC: u32 = 1 << 20;
 pub async fn replace_placeholder(local: &ConnectedEndpoint) -> Result<bool, LinkError> {
     let path = &local.namespace;
     let address = route_placeholder(local.address);
-    if !sandbox::exists(path) {
+    if !container_sockets::exists(path) {
         return Ok(false);
     }
     let (connection, handle, _) = namespace::run_at_path(path, new_connection)?.map_err(LinkError::Open)?;

@@ -14,10 +14,10 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::constants::RESOLVER;
+use crate::core::driver_records::EndpointRecord;
 use crate::core::host_ports::{PortRecord, candidates};
 use crate::core::links::Snapshot;
 use crate::core::ports::{Port, protocol_name};
-use crate::core::records::EndpointRecord;
 use crate::io::port_owner;
 use crate::io::port_proxy::Proxy;
 

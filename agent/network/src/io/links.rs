@@ -31,10 +31,10 @@ use tokio::time::sleep;
 use self::parse::{is_bridge, is_floating_ip, read_hops, read_link, read_route, read_route_v6, read_subnet};
 use crate::core::bridges::alias_routes;
 use crate::core::constants::{MESH_ADDRESS, RESOLVER, ROUTE_PROTOCOL};
+use crate::core::driver_records::mac;
 use crate::core::links::{
     HOST_MAC, HOST_NAME, HOST_PEER_NAME, Link, NODE_LINKS, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
 };
-use crate::core::records::mac;
 use crate::io::namespace::Namespace;
 use crate::io::sysctl;
 

@@ -1,5 +1,6 @@
 //! Runs the `nft` command with a deadline, for the node's firewall and inside containers. The errors "nft did
-//! not" and "nft refused to" come from here. The rules are in `core/firewall.rs` and `core/sandbox.rs`.
+//! not" and "nft refused to" come from here. The rules are in `core/firewall.rs` and
+//! `core/container_rules.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,8 +11,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::core::container_rules::NOTRACK_SCRIPT;
 use crate::core::firewall::TABLE;
-use crate::core::sandbox::NOTRACK_SCRIPT;
 use crate::core::tool_errors::first_error;
 use crate::core::{dns_rate_limit, port_forwarding, sample_rules};
 use crate::io::tool_error::ToolError;

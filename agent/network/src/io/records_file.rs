@@ -1,4 +1,4 @@
-//! Stores the network driver's records (`core/records.rs`), so that the driver knows its networks and
+//! Stores the network driver's records (`core/driver_records.rs`), so that the driver knows its networks and
 //! containers after a restart. There are two copies of `driver.json`, one on disk and one in memory. This
 //! module handles a full disk and damaged files.
 //!
@@ -15,7 +15,7 @@ use skep_common::checksummed_file::{self, Content};
 use skep_common::{FileContext, FileError, disk};
 use skep_host::error_format::chain;
 
-use crate::core::records::DriverRecords;
+use crate::core::driver_records::DriverRecords;
 
 /// The two copies of the driver's records, one in memory and one on disk.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use std::time::Duration;
 use skep_common::FileError;
 use skep_host::logging;
 use skep_wireguard::device::{Change, DeviceStatus};
-use skep_wireguard::{control, kernel, tun};
+use skep_wireguard::{control_socket, kernel, tun};
 use tokio::process::Command;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -127,7 +127,7 @@ impl Devices {
             Backend::Userspace {
                 last_response: responded_at,
                 ..
-            } => match control::get(&socket_path(&context.run_dir, slot)).await {
+            } => match control_socket::get(&socket_path(&context.run_dir, slot)).await {
                 Ok(status) => {
                     *responded_at = Instant::now();
                     Ok(Some(status))
@@ -149,7 +149,7 @@ impl Devices {
                 result.map_err(TunnelError::Kernel)
             }
             Backend::Userspace { .. } => {
-                let result = control::set(&socket_path(&context.run_dir, slot), change).await;
+                let result = control_socket::set(&socket_path(&context.run_dir, slot), change).await;
                 result.map_err(TunnelError::Control)
             }
         }
@@ -245,7 +245,7 @@ async fn start_process(
         died.notify_one();
     });
     loop {
-        match control::get(&socket).await {
+        match control_socket::get(&socket).await {
             Ok(status) => return Ok(status),
             Err(error) if Instant::now() > deadline => return Err(TunnelError::Control(error)),
             Err(_) => sleep(POLL_INTERVAL).await,
@@ -268,7 +268,7 @@ pub fn device_name(slot: u32) -> String {
 
 /// Stops the `skep tunnel` process of this slot, if there is one.
 async fn stop_process(run_dir: &Path, slot: u32) -> Result<(), TunnelError> {
-    control::kill_process(&socket_path(run_dir, slot))
+    control_socket::kill_process(&socket_path(run_dir, slot))
         .await
         .map_err(TunnelError::Control)
 }

@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_docker::core::container::{Container, Health, Phase};
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::{ContainerStatus, PublishMode, TaskAssignment, TaskState, TaskStatus, Timestamp};
 use skep_orchestrator::gateway;
-use skep_orchestrator::network::ports::fill_dynamic;
+use skep_orchestrator::network::port_limit::fill_dynamic;
 
 /// Milliseconds on a monotonic clock.
 pub type Millis = u64;

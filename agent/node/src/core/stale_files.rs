@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use skep_docker::core::container::Phase;
 use skep_model::TaskState;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 
 use super::plan::Observed;
 

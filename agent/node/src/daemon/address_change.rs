@@ -1,6 +1,7 @@
 //! Switches this node to a new address after a change, for example by DHCP. This also works if the agent was
-//! off during the change. Sets how long the old address must be gone before the switch. `core/nic.rs` chooses
-//! the new address. A manager also announces its new address to the other managers.
+//! off during the change. Sets how long the old address must be gone before the switch.
+//! `core/replacement_address.rs` chooses the new address. A manager also announces its new address to the
+//! other managers.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -32,7 +32,7 @@ use skep_volume::requests;
 use tokio::net::TcpStream;
 use tokio::sync::{broadcast, watch};
 
-use super::{Daemon, State, attach, dial, endpoints, errors, managers, restart, warnings};
+use super::{Daemon, State, attach, errors, forward_to_task, managers, restart, status_endpoints, warnings};
 use crate::state::MemberChannels;
 
 #[async_trait]
@@ -178,7 +178,7 @@ impl NodeDaemon for Daemon {
     }
 
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError> {
-        dial::dial(&self.member_channels()?, container_id, port).await
+        forward_to_task::dial(&self.member_channels()?, container_id, port).await
     }
 
     fn check_route_label(&self, key: &str) -> Result<(), String> {
@@ -190,11 +190,11 @@ impl NodeDaemon for Daemon {
     }
 
     async fn status(&self) -> Status {
-        endpoints::status(self).await
+        status_endpoints::status(self).await
     }
 
     fn ingress(&self) -> IngressStatus {
-        endpoints::ingress(self)
+        status_endpoints::ingress(self)
     }
 
     async fn measure(&self) -> Option<NodeUsageStats> {
@@ -215,23 +215,23 @@ impl NodeDaemon for Daemon {
     }
 
     async fn handle_get(&self, path: &str) -> Option<serde_json::Value> {
-        endpoints::handle_get(self, path).await
+        status_endpoints::handle_get(self, path).await
     }
 
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
-        endpoints::subscribe_flows(self).await
+        status_endpoints::subscribe_flows(self).await
     }
 
     async fn rekey(&self) -> Result<bool, ApiError> {
-        endpoints::rekey(self).await
+        status_endpoints::rekey(self).await
     }
 
     async fn test_alert(&self) -> Result<AlertTest, ApiError> {
-        endpoints::test_alert(self).await
+        status_endpoints::test_alert(self).await
     }
 
     async fn ui_link(&self, duration: &str, may_change: bool) -> Result<UiLink, ApiError> {
-        endpoints::ui_link(self, duration, may_change).await
+        status_endpoints::ui_link(self, duration, may_change).await
     }
 
     fn notify_host_shutdown(&self) {
@@ -242,7 +242,7 @@ impl NodeDaemon for Daemon {
         let channels = self.member_channels()?;
         let manager = channels
             .manager()
-            .ok_or_else(|| errors::error(503, endpoints::NO_MANAGER))?;
+            .ok_or_else(|| errors::error(503, status_endpoints::NO_MANAGER))?;
         let response = requests::handle_request(&manager, &channels.node_id, request).await;
         response.map_err(|error| errors::error(409, format!("{error:#}")))
     }

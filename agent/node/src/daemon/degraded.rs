@@ -12,7 +12,7 @@ use skep_common::blocking::in_place;
 use skep_host::error_format::chain;
 use skep_manager::{Identity, RECOVERY_HINT, RunError, Step, state_dir};
 use skep_model::Role;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 
 use super::errors::error;
 use super::{Daemon, State};

@@ -1,5 +1,6 @@
 //! Records which network interfaces have this node's addresses. When an interface's address changes, stores
-//! the new address. `address_change.rs` watches for such a change, and `core/nic.rs` chooses the new address.
+//! the new address. `address_change.rs` watches for such a change, and `core/replacement_address.rs` chooses
+//! the new address.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -8,10 +9,10 @@ use skep_common::blocking::in_place;
 use skep_host::core::nat::Nat;
 use skep_host::error_format::chain;
 use skep_manager::{MemberInfo, state_dir};
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_network::core::links::Snapshot;
 
-use crate::core::nic::{AddressChange, detect_change, update_nics};
+use crate::core::replacement_address::{AddressChange, detect_change, update_nics};
 use crate::io::assignment_cache::AssignmentCache;
 use crate::io::interface_record::InterfaceFile;
 use crate::io::nat;

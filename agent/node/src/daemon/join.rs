@@ -13,7 +13,7 @@ use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_manager::{InitParams, JoinError, JoinParams};
 use skep_model::NodeDescription;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_network::io::nft;
 use skep_network::io::tool_error::ToolError;
 use skep_network::remove_local_networks;

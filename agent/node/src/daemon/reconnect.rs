@@ -12,7 +12,7 @@ use skep_host::core::node_addresses::NodeAddresses;
 use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_manager::{MemberInfo, PingError, UnlockKey, ping_manager, state_dir};
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::restore::{AddressOptions, ReconnectRequest};
 use tokio::time::{Instant, sleep};
 

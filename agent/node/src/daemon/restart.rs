@@ -9,7 +9,7 @@ use skep_api::ApiError;
 use skep_common::blocking::in_place;
 use skep_host::error_format::chain;
 use skep_manager::{Identity, MemberInfo, RunError, RunningManager, UnlockKey, state_dir};
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 
 use super::errors::error;
 use super::{Daemon, MANAGER_START_TIMEOUT, State, degraded, interfaces};

@@ -7,7 +7,7 @@ use skep_api::ApiError;
 use skep_common::blocking::blocking;
 use skep_host::error_format::chain;
 use skep_manager::RunError;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::restore::{AddressOptions, RestoreRequest};
 use skep_orchestrator::backup::{Backup, BackupKey};
 use skep_orchestrator::restore::Host;

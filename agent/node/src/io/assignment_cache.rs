@@ -14,7 +14,7 @@ use skep_common::checksummed_file::{self, Content};
 use skep_common::{FileContext, FileError};
 use skep_host::error_format::chain;
 use skep_model::Assignments;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 
 const FORMAT_VERSION: u32 = 1;
 

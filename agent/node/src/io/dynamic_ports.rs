@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 
 use skep_model::{PortConfig, Protocol, PublishMode};
-use skep_orchestrator::network::ports::is_dynamic;
+use skep_orchestrator::network::port_limit::is_dynamic;
 
 /// Fills in the missing numbers. If there were any, returns the value for the container's label
 /// `DYNAMIC_PORTS`.

@@ -1,12 +1,13 @@
 //! The file `cards.json`, which records the network interfaces that had this node's addresses. An address may
-//! change while the node is off, and `core/nic.rs` then needs this record to choose a replacement.
+//! change while the node is off, and `core/replacement_address.rs` then needs this record to choose a
+//! replacement.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use skep_common::checksummed_file::{self, Content};
 
-use crate::core::nic::NicsByAddress;
+use crate::core::replacement_address::NicsByAddress;
 
 pub struct InterfaceFile(PathBuf);
 
@@ -34,7 +35,7 @@ impl InterfaceFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::nic::Nic;
+    use crate::core::replacement_address::Nic;
 
     #[test]
     fn it_comes_back_or_is_nothing() {

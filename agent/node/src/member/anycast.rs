@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_network::Network;
 use skep_network::floating_ip::io::anycast::AnycastRoutes;
 use skep_network::io::links::LinkError;

@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use skep_docker::engine::{Engine, EngineError};
 use skep_host::error_format::chain;
 use skep_manager::NodeClient;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::{AttachmentAssignment, UpdateAttachment};
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -14,7 +14,7 @@ use skep_common::backoff::Backoff;
 use skep_docker::core::autostart::should_start;
 use skep_docker::engine::{Engine, EngineError};
 use skep_host::error_format::chain;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_network::Network;
 use tokio::sync::watch;
 

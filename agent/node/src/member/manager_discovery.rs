@@ -15,7 +15,7 @@ use skep_host::core::address::DEFAULT_PORT;
 use skep_host::error_format::chain;
 use skep_manager::{Credentials, Manager, PingError, ping_manager};
 use skep_model::Managers;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_network::Network;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::backoff::Backoff;
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_host::core::nat::{Nat, local_address};
 use skep_host::error_format::chain;
 use skep_manager::Identity;
-use skep_model::desired::{DesiredState, Statuses};
+use skep_model::desired_state::{DesiredState, Statuses};
 use skep_network::core::connectivity::messages::data_path_port;
 use skep_network::floating_ip::core::ended_tasks::ended_task_hashes;
 use skep_network::{DesiredNetworkState, Network, NetworkConfig};

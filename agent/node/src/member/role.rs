@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use skep_common::backoff::Backoff;
 use skep_common::blocking::blocking;
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_host::error_format::chain;
 use skep_manager::{
     ClientError, Clock, Identity, InvalidKey, JoinError, Manager, NodeClient, RunError, RunningManager,
     UnlockKey, state_dir,
 };
 use skep_model::Managers;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_orchestrator::root_ca;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::{Mutex, watch};

@@ -26,8 +26,8 @@ use rustic_core::{
 use serde_json::json;
 
 use super::record::{Activity, Backup, Identity, VolumeDir, backup_path, volume_at};
+use super::restore_writer::Sink;
 use super::retention::expired;
-use super::sink::Sink;
 use super::source::{self, SourceFile};
 use super::storage::Storage;
 use crate::core::entry::{Kind, Time};

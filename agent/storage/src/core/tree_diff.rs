@@ -9,7 +9,7 @@ use std::mem;
 
 use super::entry::{Entry, Kind, Tree, number_files};
 use super::path;
-use super::replica::{File, Replica};
+use super::target_model::{File, Replica};
 use super::wire::Body;
 
 /// The name prefix of the temporary directory for renamed files.

@@ -17,8 +17,8 @@ use crate::error::Error;
 use crate::io::connection::Connection;
 use crate::options::Options;
 use crate::sender::PassStats;
-use crate::sender::driver::Driver;
 use crate::sender::pass::{Mode, Session, expect_response};
+use crate::sender::session_runner::Driver;
 
 /// Replicates directories to [`run_standby`](super::run_standby) on another node. It may be idle for any
 /// length of time between rounds.

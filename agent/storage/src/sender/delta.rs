@@ -8,13 +8,13 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::core::entry::{Time, Tree};
 use crate::core::path;
-use crate::core::replica::Replica;
+use crate::core::target_model::Replica;
 use crate::core::tree_diff::STAGING_DIR_PREFIX;
 use crate::error::Error;
+use crate::io::changed_files;
 use crate::io::connection::CancelCheck;
 use crate::io::root_dir::RootDir;
 use crate::io::scan::{Omitted, Scanner};
-use crate::io::stamps;
 
 /// A subset of a directory that can be sent independently of the rest.
 pub struct Delta {
@@ -35,7 +35,7 @@ pub fn scan(
 ) -> Result<Delta, Error> {
     // A traced file always counts as changed, because the kernel's trace can report writes that its
     // timestamps do not show.
-    let changed = stamps::changed(dir, &Vec::from_iter(replica.iter()), |file, entry| {
+    let changed = changed_files::changed(dir, &Vec::from_iter(replica.iter()), |file, entry| {
         file.is_unchanged(entry) && file.tracked.is_none()
     });
     let mut old: BTreeSet<_> = changed.into_iter().map(<[u8]>::to_vec).collect();
@@ -123,7 +123,7 @@ pub fn check_unchanged(dir: &RootDir, rest: Option<&Replica>, tree: &Tree) -> Re
         .iter()
         .map(|(path, entry)| (path.as_slice(), Some(&entry.stamp)));
     let expected = Vec::from_iter(unchanged.chain(sent));
-    let changed = stamps::changed(dir, &expected, |stamp, entry| *stamp == Some(&entry.stamp));
+    let changed = changed_files::changed(dir, &expected, |stamp, entry| *stamp == Some(&entry.stamp));
     changed.into_iter().min().map(still_written).map_or(Ok(()), Err)
 }
 

@@ -23,7 +23,7 @@ use super::delta::{self, Delta};
 use super::tracking::WriteTracker;
 use super::transfer::{Progress, Snapshot, Transfer};
 use crate::core::entry::Time;
-use crate::core::replica::Replica;
+use crate::core::target_model::Replica;
 use crate::core::wire::Body;
 use crate::error::Error;
 use crate::io::connection::Connection;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::core::blocks::{self, BLOCK_SIZE, BlockBitmap, BlockContent, Hash, SPAN_SIZE, UNREAD};
 use crate::core::entry::{Entry, Time, Tree};
 use crate::core::path;
-use crate::core::replica::{File, Replica};
+use crate::core::target_model::{File, Replica};
 use crate::core::tree_diff::{TreeDiff, sync_tree};
 use crate::core::wire::{Body, Extent, Write};
 use crate::error::Error;

@@ -84,7 +84,7 @@ impl Launcher {
             .await
     }
 
-    /// See [`crate::replication::unpack`].
+    /// See [`crate::replication::restore_recovery_point`].
     pub async fn unpack(
         self,
         location: PathBuf,

@@ -171,7 +171,7 @@ async fn swap(job: &Job) -> Result<Vec<String>, VolumeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timeline::Timeline;
+    use crate::test_timeline::Timeline;
 
     /// The swap fails until second 103.
     struct Scripted {

@@ -21,7 +21,7 @@ use skep_model::{
     VolumeMarker, VolumeSource,
 };
 use skep_orchestrator::volume_data::bind_mounts::is_within;
-use skep_orchestrator::volume_data::records::node::{Step, step};
+use skep_orchestrator::volume_data::records::disk_state::{Step, step};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -92,7 +92,7 @@ fn log_once(last: &mut Option<VolumeError>, new: Option<VolumeError>) {
 mod tests {
     use super::super::config::LeaseConfig;
     use super::*;
-    use crate::timeline::Timeline;
+    use crate::test_timeline::Timeline;
 
     /// The stored lease can be read from second 1 on. Its removal takes 3 s, and the managers never respond.
     #[async_trait]

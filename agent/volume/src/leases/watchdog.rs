@@ -19,7 +19,7 @@ use skep_orchestrator::volume::replication::lease::key_for;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::config::{Epochs, Files, WatchdogConfig, WatchdogState};
-use super::core::client::{LeaseClient, Verdict};
+use super::core::lease_holder::{LeaseClient, Verdict};
 use super::core::message::{MAX_PACKET_BYTES, Message};
 use crate::freezer;
 use host::{Host, System};

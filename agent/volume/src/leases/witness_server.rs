@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use skep_common::blocking::blocking;
 use skep_host::core::address::wildcard;
 use skep_host::error_format::chain;
-use skep_model::desired::DesiredState;
+use skep_model::desired_state::DesiredState;
 use skep_model::{Assignments, LeaseAssignment, ReportLease};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -201,7 +201,7 @@ mod tests {
     use skep_model::SECOND;
 
     use super::*;
-    use crate::timeline::{Timeline, assign};
+    use crate::test_timeline::{Timeline, assign};
 
     #[tokio::test(start_paused = true)]
     async fn a_vote_is_reported_after_it_is_stored_and_until_the_managers_have_it() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use skep_common::blocking::in_place;
 use skep_model::api::volumes::InventoryResponse;
-use skep_model::inventory::{ALL_VOLUMES, Inventory, InventoryVolume};
+use skep_model::volume_inventory::{ALL_VOLUMES, Inventory, InventoryVolume};
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
 use skep_storage::Options;
 use tokio::time::{Instant, timeout_at};

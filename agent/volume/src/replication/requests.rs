@@ -9,7 +9,7 @@ use skep_model::*;
 use skep_orchestrator::state::{ClusterState, node_name, should_run};
 use skep_orchestrator::volume::replication::policy::{self, stall_reason};
 use skep_orchestrator::volume::replication::{failover, labels};
-use skep_orchestrator::volume_data::local;
+use skep_orchestrator::volume_data::local_volumes;
 
 /// A replication request.
 #[derive(Serialize, Deserialize)]
@@ -288,7 +288,7 @@ fn nearest_recovery_point(
     volume: String,
     at: Timestamp,
 ) -> Option<NearestRecoveryPoint> {
-    let saved_at = local::record(state, node_id, &volume).map_or(0, VolumeRecord::last_backup_at);
+    let saved_at = local_volumes::record(state, node_id, &volume).map_or(0, VolumeRecord::last_backup_at);
     let mut standbys = failover::complete_standbys(state, node_id, &[volume]).into_iter();
     standbys.find_map(|replication| {
         let found = *replication

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_model::{ReplicationAssignment, ReplicationStatus};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};

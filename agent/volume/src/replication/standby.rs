@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_model::{ReplicationAssignment, ReplicationStatus};
 use skep_storage::replication::StandbyStatus;
 use tokio::sync::{mpsc, watch};
@@ -159,7 +159,7 @@ async fn publish_status(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timeline::Timeline;
+    use crate::test_timeline::Timeline;
 
     #[tokio::test(start_paused = true)]
     async fn a_newer_connection_or_a_pause_ends_the_session() {

@@ -1,5 +1,5 @@
 //! Reads and configures kernel WireGuard devices through generic netlink, and detects whether the kernel has
-//! WireGuard. All functions work in the network namespace of the calling thread. See `control.rs` for
+//! WireGuard. All functions work in the network namespace of the calling thread. See `control_socket.rs` for
 //! user-space devices.
 
 use std::io;

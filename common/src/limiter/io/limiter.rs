@@ -1,5 +1,5 @@
 //! Limits the number of async tasks. Each task holds a permit, and ends when that permit is evicted.
-//! `core/table.rs` chooses which one to evict.
+//! `limiter/core/eviction.rs` chooses which one to evict.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::limiter::core::table::{Limits, Table};
+use crate::limiter::core::eviction::{Limits, Table};
 
 /// Hands out permits fairly among clients. Clones share the same permits.
 #[derive(Clone, Debug)]

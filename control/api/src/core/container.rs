@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 use skep_orchestrator::docker_socket::{self, Sockets};
-use skep_orchestrator::network::routed_sources;
+use skep_orchestrator::network::container_routers;
 
 use crate::daemon::Addresses;
 
@@ -146,7 +146,7 @@ pub fn endpoint_requests(body: &Value) -> Vec<EndpointRequest> {
 /// Returns the label `skep.network.sources`. `config` is a create body, or `Config` of an inspected
 /// container.
 pub fn sources(config: &Value) -> Option<String> {
-    config["Labels"][routed_sources::LABEL]
+    config["Labels"][container_routers::LABEL]
         .as_str()
         .map(str::to_string)
 }

@@ -1,6 +1,6 @@
 //! Builds the snapshot of the swarm that the dashboard shows (`GET /skep/watch`). Selects the tasks and
-//! fields to include, and finds the changes since the previous snapshot. `load.rs` computes CPU, memory and
-//! traffic.
+//! fields to include, and finds the changes since the previous snapshot. `dashboard_load.rs` computes CPU,
+//! memory and traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use skep_orchestrator::state::{
 };
 use skep_orchestrator::task_diff::is_up_to_date;
 
+use super::dashboard_objects::{self, Objects, encode_objects, encode_or_reuse, push_member};
 use super::dto::node::message;
-use super::objects::{self, Objects, encode_objects, encode_or_reuse, push_member};
 
 #[cfg(test)]
 mod tests;
@@ -319,7 +319,7 @@ pub fn full_event(snapshot: &Snapshot, at: Timestamp, local_name: &str, can_chan
     let mut text = head.trim_end_matches('}').to_string();
     push_member(&mut text, "swarm", &snapshot.swarm);
     for (kind, all) in kinds(snapshot) {
-        objects::push_all(&mut text, kind, all);
+        dashboard_objects::push_all(&mut text, kind, all);
     }
     text.push('}');
     text
@@ -334,7 +334,7 @@ pub fn delta_event(old: &Snapshot, new: &Snapshot, at: Timestamp) -> Option<Stri
         push_member(&mut text, "swarm", &new.swarm);
     }
     for ((kind, old), (_, new)) in kinds(old).into_iter().zip(kinds(new)) {
-        objects::push_changes(&mut text, kind, old, new);
+        dashboard_objects::push_changes(&mut text, kind, old, new);
     }
     let has_changed = text.len() > begin;
     text.push('}');

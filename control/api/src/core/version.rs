@@ -1,5 +1,5 @@
 //! Defines the API versions that Skep accepts ("client version ... is too old"), advertises, and uses with
-//! the Docker Engine. `version_gate.rs` handles the options that a version lacks.
+//! the Docker Engine. `versioned_options.rs` handles the options that a version lacks.
 
 use std::fmt;
 

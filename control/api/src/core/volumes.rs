@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use skep_model::api::volumes::{ReplicationInfo, VolumeInfo};
-use skep_model::inventory::Inventory;
+use skep_model::volume_inventory::Inventory;
 use skep_model::{MountKind, Node, SECOND, Task, TaskState, Timestamp};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::volume::backups::policy::Policy;
@@ -14,10 +14,10 @@ use skep_orchestrator::volume::backups::schedule;
 use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume::replication::policy::{self, ConsistencyGroup};
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
-use skep_orchestrator::volume_data::local;
+use skep_orchestrator::volume_data::local_volumes;
 
 use super::event::Event;
-use super::moves::failed_precondition;
+use super::move_proposal::failed_precondition;
 
 /// Builds the rows for one node's volumes. `listed` is the Engine's list of volumes. `inventory` is `None` if
 /// the node did not measure its volumes.
@@ -47,7 +47,7 @@ pub fn rows(
                 && volume_move.involves(&node.id)
                 && volume_move.volumes.iter().any(|volume| volume == name)
         });
-        let record = local::record(state, &node.id, name);
+        let record = local_volumes::record(state, &node.id, name);
         let saved = record
             .and_then(|record| record.backup.as_ref())
             .filter(|_| !is_external(volume));

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::source::Source;
 use crate::Api;
-use crate::core::log::{LogFormat, Rewriter, STDERR, SYSTEM_ERROR, details};
+use crate::core::log_rewriter::{LogFormat, Rewriter, STDERR, SYSTEM_ERROR, details};
 use crate::core::query::Query;
 use crate::response::BoxError;
 

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::collector::{LogCollector, Selector};
-use crate::core::log::Rewriter;
+use crate::core::log_rewriter::Rewriter;
 use crate::core::query::Query;
 use crate::events::now;
 

@@ -17,7 +17,7 @@ use skep_model::restore::{ReconnectRequest, RestoreRequest};
 use skep_model::*;
 use skep_orchestrator::check;
 use skep_orchestrator::docker_socket::Sockets;
-use skep_orchestrator::failures::FailureTracker;
+use skep_orchestrator::failure_tracker::FailureTracker;
 use skep_orchestrator::plan::{SkipCache, plan};
 use skep_orchestrator::state::ClusterState;
 use tokio::net::TcpStream;

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use skep_model::api::volumes::{InventoryResponse, VolumeList, VolumeRemoved};
-use skep_model::inventory::{ALL_VOLUMES, Inventory};
+use skep_model::volume_inventory::{ALL_VOLUMES, Inventory};
 use skep_model::{Change, ForgetVolume, Node, NodeState};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::volume::moves::VolumeUsers;
@@ -22,7 +22,7 @@ use crate::daemon::{ApiError, Membership};
 use crate::events::now;
 use crate::io::engine::read_from_node;
 use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
-use crate::{Api, remote};
+use crate::{Api, remote_containers};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 64;
@@ -116,7 +116,7 @@ impl<'a> NodeClient<'a> {
     /// Removes the volume from the node that the query parameter `node` names. Without that parameter,
     /// removes it from the only node that has it.
     async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> ApiResult {
-        let records = || skep_orchestrator::volume_data::local::named(self.state, name);
+        let records = || skep_orchestrator::volume_data::local_volumes::named(self.state, name);
         let retained = failover::retained_data(self.state)
             .find(|(retained, _)| *retained == name)
             .map(|(_, volume_move)| &volume_move.from);
@@ -246,8 +246,10 @@ impl<'a> NodeClient<'a> {
         }
         let exchange = async {
             let mut connection =
-                remote::connect(require_manager(self.api.daemon.membership())?.as_ref(), &node.id).await?;
-            let response = remote::send_node_request(&mut connection, &node.id, method, path).await?;
+                remote_containers::connect(require_manager(self.api.daemon.membership())?.as_ref(), &node.id)
+                    .await?;
+            let response =
+                remote_containers::send_node_request(&mut connection, &node.id, method, path).await?;
             let status = response.status();
             Ok((status, read_from_node(response.into_body(), path).await?))
         };

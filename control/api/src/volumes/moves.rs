@@ -1,6 +1,6 @@
 //! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Queries the nodes for sizes and free
 //! space, and stores the moves that the user has confirmed. From then on the leader's planner drives them.
-//! `core/moves.rs` builds the responses.
+//! `core/move_proposal.rs` builds the responses.
 
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
@@ -10,12 +10,12 @@ use skep_model::id::object_id;
 use skep_model::{CancelMove, Change, Node, NodeState, StartMoves, VolumeMove};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::volume::moves::VolumeUsers;
-use skep_orchestrator::volume_data::local;
+use skep_orchestrator::volume_data::local_volumes;
 
 use super::all_nodes::{MAX_CONCURRENT_REQUESTS, NodeClient};
 use crate::Api;
 use crate::core::find;
-use crate::core::moves::{self, MoveSelection, Proposal, Target};
+use crate::core::move_proposal::{self, MoveSelection, Proposal, Target};
 use crate::daemon::ApiError;
 use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
 
@@ -30,7 +30,7 @@ pub struct MoveRequest {
 pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
     match (method, rest) {
-        ("GET", []) => ok(&moves::rows(&state)),
+        ("GET", []) => ok(&move_proposal::rows(&state)),
         ("POST", ["proposal"]) => {
             let client = NodeClient { api, state: &state };
             ok(&propose(&client, read_skep_json(body).await?).await?)
@@ -86,7 +86,7 @@ async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Propos
         }
         None => {
             let inventory = client.full_inventory(from, &users).await?;
-            let seeds = moves::all_volumes(&users, &inventory);
+            let seeds = move_proposal::all_volumes(&users, &inventory);
             (inventory, seeds)
         }
     };
@@ -107,7 +107,9 @@ async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Propos
         to: to.map(|to| to.id.as_str()),
         is_named: volume.is_some(),
     };
-    Ok(moves::propose(&users, from, &inventory, &selection, targets))
+    Ok(move_proposal::propose(
+        &users, from, &inventory, &selection, targets,
+    ))
 }
 
 /// Returns the possible targets: all other ready nodes that respond with an inventory.
@@ -133,7 +135,7 @@ async fn find_source_node<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&
     let is_used = |node: &&Node| VolumeUsers::on_node(state, &node.id).volumes().contains(volume);
     let mut nodes: Vec<&Node> = nodes.filter(is_used).collect();
     if nodes.is_empty() {
-        nodes = match local::only_node(state, volume) {
+        nodes = match local_volumes::only_node(state, volume) {
             Some(node) => vec![node],
             None if volume.starts_with('/') => {
                 let text = format!("no task uses {volume} and names it in the label skep.volume.folders");

@@ -24,7 +24,7 @@ use crate::clock::{Clock, SwarmClock};
 use crate::leader::dispatcher::{Dispatcher, NodeEvent};
 use crate::raft::record::EntryRecord;
 use crate::raft::types::LogEntry;
-use crate::rpc::contents;
+use crate::rpc::secret_contents;
 use crate::rpc::wire::{AgentMessage, IssueRequest, ManagerMessage, NodeStatus};
 
 /// Later calls of an input are ignored, because each input must be quick.
@@ -76,7 +76,7 @@ fn start() -> Run {
                 }
                 .into(),
             );
-            assert!(!contents::split(word, &Default::default()).is_empty());
+            assert!(!secret_contents::split(word, &Default::default()).is_empty());
         }
     })
 }

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::progress::Progress;
+use super::task_release::Progress;
 use crate::clock::SwarmClock;
 use crate::rpc::wire::{
     AgentMessage, ForwardResponse, ManagerMessage, NodeStatus, Redirect, Report, Welcome,

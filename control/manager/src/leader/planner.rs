@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_common::chain;
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::failures::FailureTracker;
+use skep_orchestrator::failure_tracker::FailureTracker;
 use skep_orchestrator::plan::{SkipCache, plan};
 
 use super::log::Log;

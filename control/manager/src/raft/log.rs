@@ -6,8 +6,8 @@
 
 mod disk;
 mod file;
-mod offline;
 mod sizes;
+mod startup;
 mod weak_reader;
 mod writer;
 
@@ -26,7 +26,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::halt::Halt;
 use super::record::*;
-use super::seal::Sealer;
+use super::store_encryption::Sealer;
 use super::types::*;
 use disk::{Bounds, COMMITTED, Shared, VOTE};
 use writer::{Op, Writer};

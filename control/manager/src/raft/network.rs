@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::confirmed::ConfirmedEntries;
+use super::confirmed_entries::ConfirmedEntries;
 use super::record::*;
 use super::types::*;
 use crate::rpc::channel::{Dialer, Kind, call_with_timeout, request_with_timeout};

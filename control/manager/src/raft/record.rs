@@ -1,6 +1,6 @@
 //! The protobuf format of log entries, votes, Raft members and snapshots, used both on disk and between
-//! managers. Unlike openraft's own formats, this format stays the same across openraft versions. `seal.rs`
-//! encrypts the records.
+//! managers. Unlike openraft's own formats, this format stays the same across openraft versions.
+//! `store_encryption.rs` encrypts the records.
 
 use std::collections::{BTreeMap, BTreeSet};
 

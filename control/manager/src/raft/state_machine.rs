@@ -24,7 +24,7 @@ use super::batch::unpack;
 use super::halt::{Halt, write_error_reason};
 use super::lineage::Lineage;
 use super::record::*;
-use super::seal::{SealError, Sealer};
+use super::store_encryption::{SealError, Sealer};
 use super::types::*;
 use crate::ca::identity::{IdentityError, write_private};
 

@@ -13,8 +13,8 @@ use skep_common::disk;
 use super::high_water_mark::HighWaterMark;
 use super::leader_lease::LeaderLease;
 use super::log::{LogError, LogStore, RECOVERY_HINT};
-use super::seal::{SealError, Sealer};
 use super::state_machine::{MachineError, StateMachine};
+use super::store_encryption::{SealError, Sealer};
 use super::types::*;
 use crate::ca::UnlockKey;
 

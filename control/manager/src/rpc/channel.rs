@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::address_overrides::AddressOverrides;
-use super::gate::{Closable, Gate, LastRead, Peer};
+use super::connection_gate::{Closable, Gate, LastRead, Peer};
 use super::tls::{self, TlsError};
 use crate::ca::Identity;
 use crate::clock::Clock;

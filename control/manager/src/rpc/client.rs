@@ -20,8 +20,8 @@ use tonic::{Status, Streaming};
 
 use super::channel::{ANY_MANAGER, Credentials, Dialer, SESSION_TIMEOUT, Trust, describe_status};
 use super::chunking::Reassembler;
-use super::contents::ContentCache;
-use super::gate::LastRead;
+use super::connection_gate::LastRead;
+use super::secret_contents::ContentCache;
 use super::wire::dispatcher_client::DispatcherClient;
 use super::wire::{
     AgentMessage, LogRequest, ManagerMessage, ManagerToNode, NodeHeartbeat, NodeStatus, NodeToManager,

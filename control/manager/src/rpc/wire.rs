@@ -5,7 +5,7 @@ pub use generated::*;
 pub use manager_to_node::Message as ManagerMessage;
 pub use node_to_manager::Message as AgentMessage;
 
-pub use super::report::Report;
+pub use super::task_report::Report;
 
 #[expect(clippy::large_enum_variant, reason = "few `AgentMessage`s exist at a time")]
 mod generated {

@@ -6,8 +6,8 @@ use std::path::Path;
 use super::error::RunError;
 use super::files;
 use crate::ca::{Identity, UnlockKey};
-use crate::raft::seal::{self, SealError};
 use crate::raft::store::KEY_FILE;
+use crate::raft::store_encryption::{self, SealError};
 
 /// Locks the Raft store and the node's key with `new`, or unlocks them if `new` is `None`. `old` is the
 /// current unlock key. Fails if neither key opens them. Blocking.
@@ -22,9 +22,9 @@ pub fn relock(
 ) -> Result<(), RunError> {
     let keys = files::raft_dir(state_dir).join(KEY_FILE);
     let lock_with = |locks: &[Option<&UnlockKey>]| {
-        match seal::relock(&keys, old, locks) {
+        match store_encryption::relock(&keys, old, locks) {
             // An earlier call failed after it had already switched to `new`, so open the file with `new`.
-            Err(SealError::Locked) => seal::relock(&keys, new, locks),
+            Err(SealError::Locked) => store_encryption::relock(&keys, new, locks),
             done => done,
         }
         .map_err(RunError::Lock)

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use skep_common::FileError;
 
-use super::step::Step;
+use super::membership_change::Step;
 use crate::ca::{AuthorityError, IdentityError};
 use crate::raft::propose::ControlError;
-use crate::raft::seal::SealError;
 use crate::raft::store::GroupError;
+use crate::raft::store_encryption::SealError;
 use crate::rpc::client::ClientError;
 use crate::server::ServerError;
 

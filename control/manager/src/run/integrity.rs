@@ -12,11 +12,11 @@ use super::error::RunError;
 use super::files::{
     MemberInfo, NODE_FILE, RAFT_DIR, clear_raft, load_member_info, make_dir, raft_dir, remove,
 };
-use super::step::Step;
+use super::membership_change::Step;
 use crate::ca::identity::{CERT_FILE, ROOT_FILE, write_private};
 use crate::ca::{Identity, IdentityError, UnlockKey};
-use crate::raft::seal::{self, SealError};
 use crate::raft::store::{KEY_FILE, LOG_FILE};
+use crate::raft::store_encryption::{self, SealError};
 
 /// Name of the file that marks an unfinished operation, such as a join or a leave. It contains the
 /// operation's name.
@@ -145,7 +145,7 @@ pub fn load(
 /// Fails if `unlock` does not open the Raft keys. Also cleans up after an interrupted change of the unlock
 /// key ([`super::autolock::relock`]).
 fn check_keys(keys: &Path, unlock: Option<&UnlockKey>) -> Result<(), RunError> {
-    match seal::drop_other_locks(keys, unlock) {
+    match store_encryption::drop_other_locks(keys, unlock) {
         Ok(()) => {}
         Err(SealError::Locked) => return Err(RunError::Locked),
         // Continue anyway. If the manager cannot start without the keys, it reports that to the user.

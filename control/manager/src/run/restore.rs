@@ -16,13 +16,13 @@ use skep_orchestrator::{authorization, root_ca};
 use super::error::RunError;
 use super::files::{self, MemberInfo};
 use super::integrity;
+use super::membership_change::Step;
 use super::start::{self, ManagerConfig, RunningManager};
-use super::step::Step;
 use crate::ca::authority::{SigningRequest, generate_csr, issue_node_certificate};
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
 use crate::manager::Manager;
-use crate::raft::seed::seed;
+use crate::raft::restored_store::seed;
 use crate::raft::store::StoreOptions;
 use crate::rpc::client::ping::is_manager_at;
 

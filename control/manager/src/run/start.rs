@@ -27,7 +27,7 @@ use crate::raft::election::run_elections;
 use crate::raft::group::Group;
 use crate::raft::health::Health;
 use crate::raft::heartbeat::{self, Heartbeats};
-use crate::raft::inspect;
+use crate::raft::inspector;
 use crate::raft::network::Peers;
 use crate::raft::peer_discovery::run;
 use crate::raft::propose::{ControlError, Proposer};
@@ -35,7 +35,7 @@ use crate::raft::rollback_detection::{persist_high_water_mark, run_rollback_dete
 use crate::raft::snapshots::run_snapshot_trigger;
 use crate::raft::store::StoreOptions;
 use crate::rpc::channel::{Credentials, Dialer, Trust};
-use crate::rpc::gate::Gate;
+use crate::rpc::connection_gate::Gate;
 use crate::server::{Authorizer, ServerState, bind, serve, serve_heartbeats};
 
 /// How long the manager's background loops may take to end at shutdown.
@@ -213,7 +213,7 @@ pub(super) async fn assemble_on(
     .await?;
     let heartbeats = Arc::new(Heartbeats::new(group.clone()));
     let proposer = Arc::new(Proposer::new(group.clone(), heartbeats.clone()));
-    inspect::notify_observer(&proposer);
+    inspector::notify_observer(&proposer);
     let health = Arc::new(Health::new(group.clone()));
     let node_requests = Arc::new(NodeRequests::new(proposer.clone()));
     let leader_runner = Arc::new(LeaderRunner::new(proposer.clone(), heartbeats.clone()));

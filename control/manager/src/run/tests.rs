@@ -35,7 +35,7 @@ use crate::raft::propose::ControlError;
 use crate::raft::store::GroupError;
 use crate::rpc::channel::Credentials;
 use crate::rpc::client::{NodeMessage, SessionConfig, SessionEvent, SessionHandle, start_session};
-use crate::rpc::gate::Gate;
+use crate::rpc::connection_gate::Gate;
 use crate::rpc::wire::NodeStatus;
 
 /// The timeout of each wait, in simulated time.

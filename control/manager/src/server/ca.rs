@@ -1,6 +1,6 @@
 //! Issues certificates to new nodes with a valid join token, and renews the certificates of members. Also
-//! adds a new node to the swarm. `joining.rs` limits joins, and `ca/authority.rs` sets the lifetime of
-//! certificates.
+//! adds a new node to the swarm. `join_token_check.rs` limits joins, and `ca/authority.rs` sets the lifetime
+//! of certificates.
 //!
 //! A certificate contains what the swarm's state says about the node, and the Raft index of that state. So a
 //! new node must be in the state before the node can get its certificate.
@@ -11,7 +11,7 @@ use skep_orchestrator::{authorization, root_ca};
 use tonic::{Request, Response, Status};
 
 use super::authorization::Caller;
-use super::{ServerState, joining};
+use super::{ServerState, join_token_check};
 use crate::ca::authority::{AuthorityError, SigningRequest, issue_node_certificate};
 use crate::ca::token;
 use crate::ca::token_auth::{TokenGrant, awaited_node};
@@ -101,7 +101,7 @@ impl Ca for ServerState {
         self.proposer.barrier().await.map_err(proposal_status)?;
         let cluster = self.cluster()?;
         let key_request = SigningRequest::from_pem(&request.csr_pem).map_err(signing_status)?;
-        let node_id = joining::node_id(&request.csr_pem);
+        let node_id = join_token_check::node_id(&request.csr_pem);
         if let Some((node_id, raft_id)) = self.find_created_node(&node_id, &key_request.key_digest()) {
             return self.issue_response(&key_request, &node_id, raft_id);
         }

@@ -2,8 +2,8 @@
 //! unauthenticated connections. Also limits the size of a joining node's messages.
 //! `rpc/core/unauthenticated.rs` limits the number of unauthenticated connections.
 //!
-//! A caller with a node certificate can use all services, within the limits of `budget.rs`. Others can use
-//! only the certificate authority, with size and time limits.
+//! A caller with a node certificate can use all services, within the limits of `node_budget.rs`. Others can
+//! use only the certificate authority, with size and time limits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ use super::admission::{ConnectionSlot, LimitedStream, MAX_UNAUTHENTICATED_BYTES}
 use super::authorization::authorization_layer;
 use crate::ca::Identity;
 use crate::rpc::channel::{SESSION_TIMEOUT, set_user_timeout};
-use crate::rpc::gate::{Closable, Peer};
+use crate::rpc::connection_gate::{Closable, Peer};
 use crate::rpc::tls::{self, HEARTBEAT_ALPN, TlsError};
 use crate::rpc::wire::ca_server::CaServer;
 use crate::rpc::wire::control_server::ControlServer;

@@ -1,7 +1,7 @@
 //! Asks a node to open a connection for a request about one of its containers, such as a remote
 //! `docker exec`. The message to the node goes through the leader. This file then accepts the node's
-//! connection. `rpc/pending_streams.rs` sets the timeout, and `control/api/src/remote.rs` handles the API
-//! request.
+//! connection. `rpc/pending_streams.rs` sets the timeout, and `control/api/src/remote_containers.rs` handles
+//! the API request.
 //!
 //! Also relays the data of a volume move or replication if the source cannot reach the target
 //! (`rpc/peer_tls.rs` encrypts that data).

@@ -10,12 +10,12 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::authorization::{caller, source};
-use super::budget::Budget;
+use super::node_budget::Budget;
 use super::{ServerState, first_message};
 use crate::raft::rollback_detection::check_node_index;
 use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
-use crate::rpc::{chunking, contents};
+use crate::rpc::{chunking, secret_contents};
 
 /// How many bytes a `NodeStatus` counts against the node's rate limit. It is expensive, because it becomes a
 /// log entry and may change the assignments of all nodes.
@@ -131,7 +131,7 @@ impl Dispatcher for ServerState {
         let welcome = tokio_stream::iter(session.messages.recv().await);
         let split = move |message| {
             tokio_stream::iter(
-                contents::split(message, &cached)
+                secret_contents::split(message, &cached)
                     .into_iter()
                     .flat_map(chunking::split),
             )

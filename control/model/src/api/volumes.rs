@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::inventory::Inventory;
+use crate::volume_inventory::Inventory;
 
 /// The response to `GET /skep/volumes`.
 #[derive(Debug, Default, Serialize, Deserialize)]

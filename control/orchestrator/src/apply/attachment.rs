@@ -10,7 +10,7 @@ use skep_model::*;
 use super::context::{ApplyContext, ApplyResult};
 use crate::errors::{duplicate, failed_precondition, invalid, not_found, refuse};
 use crate::ipam::{self, AddressAllocator, Family, Unavailable};
-use crate::network::routed_sources;
+use crate::network::container_routers;
 use crate::state::{ClusterState, Quarantine};
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) -> ApplyResult {
@@ -30,7 +30,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) 
         let message = format!("network {} not manually attachable", network.spec.name);
         return Err(refuse(Code::PermissionDenied, message));
     }
-    let sources = routed_sources::check(state, c.sources.as_ref())?;
+    let sources = container_routers::check(state, c.sources.as_ref())?;
     let mut allocator = AddressAllocator::new(state, at.now);
     let mut addresses = Vec::new();
     let requests = Family::ALL.into_iter().zip([&c.address, &c.address_v6]);

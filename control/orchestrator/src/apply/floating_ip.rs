@@ -170,7 +170,7 @@ pub fn check_labels(
             "floating IP {address} (label {ADDRESS_LABEL}) is not known: add it with 'skep floating-ip add {address}/PREFIX'"
         )));
     }
-    crate::network::routed_sources::check_service(state, spec, old)?;
+    crate::network::container_routers::check_service(state, spec, old)?;
     let was_dsr = old.is_some_and(|old| mode_of(old) == Ok(IngressMode::Dsr));
     if mode_of(spec) == Ok(IngressMode::Dsr) && !was_dsr {
         check_dsr(state)?;

@@ -14,9 +14,9 @@ use super::{cron, floating_ip, task_teardown};
 use crate::cron::{raw_schedule, swarm_labels};
 use crate::errors::{failed_precondition, invalid, name_conflict, not_found, refuse};
 use crate::floating_ip::{address_of, scope_of};
-use crate::gateway::{self, bindings};
+use crate::gateway::{self, name_bindings};
 use crate::ipam::{self, AddressAllocator, Family};
-use crate::network::ports::check_port_limit;
+use crate::network::port_limit::check_port_limit;
 use crate::secret_config::check_references;
 use crate::state::*;
 
@@ -69,7 +69,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
     service.ports = allocate_ports(state, &service)?;
     service.vips = allocate_vips(state, at, &service)?;
     state.services.insert(c.id.clone(), Arc::new(service));
-    bindings::update(state, &c.id);
+    name_bindings::update(state, &c.id);
     if gateway::is_gateway(&c.spec) {
         save_gateway(state, None);
     }
@@ -122,7 +122,7 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateService) -> 
     service.user_version = at.index;
     quarantine_vips(state, at, &old, &service);
     state.services.insert(c.id.clone(), Arc::new(service));
-    bindings::update(state, &c.id);
+    name_bindings::update(state, &c.id);
     Ok(Applied::default())
 }
 

@@ -9,12 +9,12 @@ use skep_model::*;
 use super::context::{ApplyContext, ApplyResult};
 use super::volume_records::tasks as bind;
 use super::{cron, service, task_teardown, volume_moves};
-use crate::gateway::{bindings, is_gateway_task};
+use crate::gateway::{is_gateway_task, name_bindings};
 use crate::ipam::AddressAllocator;
 use crate::state::*;
-use crate::volume_data::local::{self, node_with_data};
+use crate::volume_data::local_volumes::{self, node_with_data};
 use crate::volume_data::records::placement::DataPlacement;
-use crate::{imported_services, placement};
+use crate::{imported_services, placement_labels};
 
 /// The status messages that managers set on tasks. The texts are the same as in Swarm.
 const MESSAGE_CREATED: &str = "created";
@@ -48,11 +48,9 @@ struct Slots {
 /// the slot's newest task ran.
 fn data_nodes_by_slot(state: &ClusterState, service_id: &str) -> BTreeMap<u64, String> {
     let mut newest: BTreeMap<u64, &Task> = BTreeMap::new();
-    for task in state
-        .tasks
-        .by(By::Service, service_id)
-        .filter(|t| placement::has_local_data(&t.spec) || local::labelled_dirs(state, t).next().is_some())
-    {
+    for task in state.tasks.by(By::Service, service_id).filter(|t| {
+        placement_labels::has_local_data(&t.spec) || local_volumes::labelled_dirs(state, t).next().is_some()
+    }) {
         if task.preassigned || (node_with_data(task).is_empty() && !task.is_data_elsewhere) {
             continue;
         }
@@ -415,7 +413,7 @@ fn set_update_status(state: &mut ClusterState, at: ApplyContext, step: &SetUpdat
     }
     state.services.insert(step.service_id.clone(), Arc::new(service));
     if step.rollback {
-        bindings::update(state, &step.service_id);
+        name_bindings::update(state, &step.service_id);
     }
 }
 
@@ -451,7 +449,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         let is_data_elsewhere = std::mem::take(&mut task.status.is_data_elsewhere);
         if reported.state == TaskState::Running as i32 && task.ran_at == 0 {
             task.ran_at = at.now;
-            task.is_data_elsewhere = is_data_elsewhere && local::may_be_elsewhere(state, &task);
+            task.is_data_elsewhere = is_data_elsewhere && local_volumes::may_be_elsewhere(state, &task);
             bind::on_running(state, at, &task);
         }
         // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became

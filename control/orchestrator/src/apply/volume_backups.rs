@@ -12,7 +12,7 @@ use super::volume_records::generation::{
 use crate::errors::{failed_precondition, invalid, not_found};
 use crate::state::ClusterState;
 use crate::volume::backups::schedule::{busy_reason, invalid_data_reason};
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 /// The number of finished jobs that the state keeps for `skep volume jobs`.
 const HISTORY_LIMIT: usize = 100;
@@ -205,7 +205,8 @@ fn advance(
         (repository.pruned_at, repository.prune_error) = (at.now, job.status.error.clone());
     }
     for name in &job.volumes {
-        let Some(id) = local::record(state, &job.node_id, name).map(|record| record.id.clone()) else {
+        let Some(id) = local_volumes::record(state, &job.node_id, name).map(|record| record.id.clone())
+        else {
             continue;
         };
         match (job.kind(), phase) {

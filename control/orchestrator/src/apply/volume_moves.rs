@@ -11,7 +11,7 @@ use super::volume_records::generation::{ensure_records, relocate, start_generati
 use crate::errors::{failed_precondition, invalid, not_found};
 use crate::state::*;
 use crate::volume::replication::failover::has_source;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 /// The number of finished moves that the state keeps for `skep volume moves`.
 const HISTORY_LIMIT: usize = 32;
@@ -33,7 +33,9 @@ pub fn start(state: &mut ClusterState, at: ApplyContext, c: &StartMoves) -> Appl
             return Err(invalid("a move needs a new id, a volume and two different nodes"));
         }
         let mut nodes = [&requested.from, &requested.to].into_iter();
-        if let Some(reason) = nodes.find_map(|id| local::describe_active_job(state, id, &requested.volumes)) {
+        if let Some(reason) =
+            nodes.find_map(|id| local_volumes::describe_active_job(state, id, &requested.volumes))
+        {
             return Err(failed_precondition(reason));
         }
         for other in moves.values() {
@@ -197,7 +199,9 @@ pub fn advance(state: &mut ClusterState, at: ApplyContext, step: &AdvanceMove) {
     match (stored.phase(), step.phase()) {
         (_, MovePhase::Failed) => return fail(state, at, &step.id, &step.error),
         (MovePhase::Waiting, MovePhase::Copying) | (MovePhase::Copying, MovePhase::Stopping) => {}
-        (MovePhase::Stopping, MovePhase::Sending) if local::writers(state, &stored).next().is_none() => {
+        (MovePhase::Stopping, MovePhase::Sending)
+            if local_volumes::writers(state, &stored).next().is_none() =>
+        {
             volume_move.stopped_at = at.now;
         }
         (MovePhase::Sending, MovePhase::Moved) if stored.target.is_complete => {
@@ -225,7 +229,8 @@ fn commit_move(state: &mut ClusterState, at: ApplyContext, volume_move: &VolumeM
     }
     ensure_records(state, at, &volume_move.from, &volume_move.volumes);
     for name in &volume_move.volumes {
-        let Some(id) = local::record(state, &volume_move.from, name).map(|record| record.id.clone()) else {
+        let Some(id) = local_volumes::record(state, &volume_move.from, name).map(|record| record.id.clone())
+        else {
             continue;
         };
         update(state, &id, |record| {

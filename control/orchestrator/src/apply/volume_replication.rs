@@ -12,7 +12,7 @@ use super::volume_moves;
 use super::volume_records::generation::ensure_records;
 use crate::state::ClusterState;
 use crate::volume::replication::{failover, policy};
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 /// The max number of recovery points that are stored per replication: one per minute for a day, plus a
 /// margin.
@@ -103,8 +103,8 @@ fn put_replication(state: &mut ClusterState, at: ApplyContext, requested: &Volum
     };
     // A move may have removed the replication after the leader made its plan.
     let has_left = |name: &String| {
-        local::record(state, &requested.from, name).is_none()
-            && local::named(state, name).any(|record| record.previous_nodes.contains(&requested.from))
+        local_volumes::record(state, &requested.from, name).is_none()
+            && local_volumes::named(state, name).any(|record| record.previous_nodes.contains(&requested.from))
     };
     if existing.is_none() {
         if requested.volumes.iter().any(has_left) {

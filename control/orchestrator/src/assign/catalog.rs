@@ -15,7 +15,7 @@ use super::peers::{Peer, Peers};
 use super::view::{NetworkAssignments, NodeAssignments, View};
 use crate::shared_map::SharedMap;
 use crate::state::*;
-use crate::volume_data::local::is_live;
+use crate::volume_data::local_volumes::is_live;
 use crate::{assign, gateway, secret_config};
 
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Allocates IP addresses for containers and services. Each gets the requested address, or else the next free
 //! address. A freed address is quarantined for a while: it is reused only if no other address is left.
-//! `quarantine.rs` defines how long the quarantine lasts.
+//! `address_quarantine.rs` defines how long the quarantine lasts.
 //!
 //! Each command has its own allocator, which reads a network's addresses from the state when the command
 //! first needs them.

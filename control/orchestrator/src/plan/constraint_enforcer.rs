@@ -13,7 +13,7 @@ use crate::constraint::{self, Constraint};
 use crate::generic_resources::ResourcePool;
 use crate::scheduler::node_info::reserved;
 use crate::state::*;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 /// The resources that an active node has left. The reservations of its tasks are subtracted in order, oldest
 /// task first.
@@ -41,7 +41,7 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_res
             .or_insert_with(|| constraint::parse_all(constraints_of(spec)));
         let met = constraints.as_ref().is_none_or(|all| {
             constraint::all_met(all, node)
-                || task.volume_node == node.id && local::is_unpinned(round.state, task, all, node)
+                || task.volume_node == node.id && local_volumes::is_unpinned(round.state, task, all, node)
         });
         let mut fits = || {
             let free = free.entry(&node.id).or_insert_with(|| FreeResources::new(node));

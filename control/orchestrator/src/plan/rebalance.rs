@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use super::round::{Round, Services, Slots};
-use crate::failures::FailureTracker;
-use crate::placement;
+use crate::failure_tracker::FailureTracker;
+use crate::placement_labels;
 use crate::scheduler::filter::TaskFilters;
-use crate::scheduler::loads::Loads;
 use crate::scheduler::node_info::NodeInfo;
+use crate::scheduler::node_loads::Loads;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
 
@@ -31,7 +31,7 @@ pub fn rebalance<'a>(
     for (id, slots) in &services.0 {
         round.service_id = id;
         let service = round.state.services.get(*id);
-        if let Some(service) = service.filter(|s| s.cron.is_none() && placement::is_rebalanced(s))
+        if let Some(service) = service.filter(|s| s.cron.is_none() && placement_labels::is_rebalanced(s))
             && is_stable(round, service, slots)
         {
             candidates.push((&**service, slots));

@@ -7,7 +7,7 @@
 use skep_model::*;
 
 use super::round::{Round, Services};
-use crate::defaults::RESTART_DELAY;
+use crate::service_defaults::RESTART_DELAY;
 use crate::state::*;
 
 /// The reason why a task must be replaced although its desired state says that it should run.

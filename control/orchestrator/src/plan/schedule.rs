@@ -1,7 +1,7 @@
 //! Finds a node for every pending task. `scheduler/filter.rs` decides which nodes can take the task ("no
 //! suitable node"). `scheduler/decision_tree.rs` picks one of those nodes. `scheduler/node_info.rs` counts
 //! the resources that a node has left. In the common case, `fast_path_nodes` first narrows the choice to the
-//! least loaded nodes, which `scheduler/loads.rs` keeps in order.
+//! least loaded nodes, which `scheduler/node_loads.rs` keeps in order.
 //!
 //! In Swarm: swarmkit manager/scheduler.
 
@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use super::round::{MAX_STEPS_PER_ROUND, Round};
-use crate::failures::FailureTracker;
+use crate::failure_tracker::FailureTracker;
 use crate::imported_services;
 use crate::scheduler::decision_tree::{DecisionTree, NodeRank};
 use crate::scheduler::filter::{Filter, TaskFilters};
-use crate::scheduler::loads::Loads;
 use crate::scheduler::node_info::NodeInfo;
+use crate::scheduler::node_loads::Loads;
 use crate::state::{By, ClusterState, should_run};
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup;
 
 pub(super) fn schedule<'a>(
@@ -74,7 +74,7 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
             .map(|record| &record.id);
         let data = (
             &task.volume_node,
-            local::task_volumes(state, task),
+            local_volumes::task_volumes(state, task),
             Vec::from_iter(records),
         );
         let number: usize = *group_indexes

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::round::{MAX_STEPS_PER_ROUND, Plan};
-use crate::scheduler::loads::Loads;
+use crate::scheduler::node_loads::Loads;
 use crate::state::{By, ClusterState};
 
 /// Remembers which services the planner may skip. Holds the last state that was planned completely, and the

@@ -1,6 +1,6 @@
 //! Deletes old tasks, so that `docker service ps` shows only a limited history for each slot
 //! (`--task-history-limit`). Also marks tasks as orphaned if their node has been down for longer than
-//! `LOST_QUARANTINE_PERIOD` (`quarantine.rs`).
+//! `LOST_QUARANTINE_PERIOD` (`address_quarantine.rs`).
 //!
 //! In Swarm: swarmkit manager/orchestrator/taskreaper/task_reaper.go.
 

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | waiting | nothing | the source has no earlier move under way |
 //! | copying | the source copies while the tasks run | the source has caught up, and no job uses the volumes |
-//! | stopping | the tasks are replaced; the new tasks get no node (see `volume_data/local.rs`) | no task is live on the source |
+//! | stopping | the tasks are replaced; the new tasks get no node (see `volume_data/local_volumes.rs`) | no task is live on the source |
 //! | sending | the source sends the rest | the target has it all on disk and in place |
 //! | moved | the new tasks go to the target; the source retains its data | |
 //! | failed | the new tasks go to the source; the target removes its copy | |
@@ -23,7 +23,7 @@ use super::slot;
 use crate::state::*;
 use crate::volume::moves::VolumeUsers;
 use crate::volume::replication::failover::has_source;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::decision::{Decision, decide};
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup;
@@ -51,7 +51,7 @@ pub fn advance(round: &mut Round) {
             None => {}
         }
     }
-    for job in local::swapping_jobs(state) {
+    for job in local_volumes::swapping_jobs(state) {
         stop_tasks(round, &job.node_id, &job.volumes);
     }
     for record in state.volumes.marked(By::Moved) {
@@ -79,7 +79,7 @@ pub fn advance(round: &mut Round) {
 }
 
 fn next_phase(state: &ClusterState, volume_move: &VolumeMove) -> Option<MovePhase> {
-    let mut writers = local::writers(state, volume_move);
+    let mut writers = local_volumes::writers(state, volume_move);
     let (is_over, next) = match volume_move.phase() {
         MovePhase::Waiting => (is_first_in_queue(state, volume_move), MovePhase::Copying),
         MovePhase::Copying => {
@@ -161,7 +161,7 @@ fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<Stri
 /// the tasks had to stop is allowed to finish.
 fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [String]) {
     let state = round.state;
-    for task in local::live_users(state, node_id, names)
+    for task in local_volumes::live_users(state, node_id, names)
         .filter(|task| should_run(task) && task.job_iteration.is_none())
     {
         let service = state.services.get(&task.service_id);

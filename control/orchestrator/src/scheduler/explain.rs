@@ -6,8 +6,8 @@ use skep_model::*;
 use super::filter::{Filter, TaskFilters};
 use super::node_info::{NodeInfo, host_ports, node_infos, reserved, reserved_generic};
 use crate::constraint;
-use crate::failures::FailureTracker;
-use crate::placement::AFFINITY_LABEL;
+use crate::failure_tracker::FailureTracker;
+use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::*;
 use crate::volume_data::records::placement::DataPlacement;
 

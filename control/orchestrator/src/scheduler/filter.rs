@@ -12,12 +12,12 @@ use skep_model::*;
 
 use super::node_info::{NodeInfo, host_ports, reserved, reserved_generic};
 use crate::constraint::{self, Constraint};
-use crate::failures::FailureCounts;
+use crate::failure_tracker::FailureCounts;
 use crate::network::connectivity;
 use crate::state::*;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::placement::DataPlacement;
-use crate::{imported_services, placement};
+use crate::{imported_services, placement_labels};
 
 /// Why a node cannot take a task. The filters are checked in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -130,16 +130,16 @@ impl<'a> TaskFilters<'a> {
             .get(&task.volume_node)
             .or_else(|| state.nodes.get(data.node_id?));
         let with_data = constraints.as_ref().zip(data_node);
-        let unpinned = with_data.filter(|(all, node)| local::is_unpinned(state, task, all, node));
+        let unpinned = with_data.filter(|(all, node)| local_volumes::is_unpinned(state, task, all, node));
         TaskFilters {
             unpinned_on: unpinned.map(|(_, node)| node.id.as_str()),
             data,
             service_id: &task.service_id,
             generic: reserved_generic(&task.spec),
-            packed: service.is_some_and(|s| placement::is_packed(&s.spec)),
+            packed: service.is_some_and(|s| placement_labels::is_packed(&s.spec)),
             task,
             constraints,
-            stays_with_data: service.is_some_and(|s| local::is_tied(state, s, task)),
+            stays_with_data: service.is_some_and(|s| local_volumes::is_tied(state, s, task)),
             state,
             avoids_cut_off: OnceCell::new(),
             penalties: failures.get(&(task.service_id.as_str(), task.spec_version)),

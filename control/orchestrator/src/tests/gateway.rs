@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use crate::gateway::{IMAGE, STRICT_LABEL, bindings, required_networks, routes};
+use crate::gateway::{IMAGE, STRICT_LABEL, name_bindings, required_networks, routes};
+use crate::indexed_table::Edit;
 use crate::state::ClusterState;
-use crate::table::Edit;
 
 const ROUTER: (&str, &str) = ("traefik.http.routers.web.rule", "Host(`a`)");
 const HOST: &str = "000000000000000000000host";
@@ -233,13 +233,13 @@ fn a_host_name_stays_bound_to_its_stack() {
         let deploy = |state: &mut ClusterState, name: &str, host: &str| {
             add(state, name, &["public"], &[ROUTER]);
             resolve_auth_host(state, name, host);
-            bindings::update(state, name);
+            name_bindings::update(state, name);
             resolve_auth_host(state, name, host)
         };
         deploy(state, "a_web", host);
         for _ in 0..2 {
             add(state, "a_auth", &["public"], &[]);
-            bindings::update(state, "a_auth");
+            name_bindings::update(state, "a_auth");
             assert_eq!(resolve_auth_host(state, "a_web", host), "a_auth on public");
             state.services.remove("a_auth");
             assert!(
@@ -276,7 +276,7 @@ fn middlewares_and_load_balancers_are_bound_where_they_resolve_first() {
         ("traefik.http.routers.web.service", "api"),
     ];
     add(state, "a_web", &["public"], &user);
-    bindings::update(state, "a_web");
+    name_bindings::update(state, "a_web");
     state.services.remove("a_api");
     let office = "skep.http.middlewares.office.compress";
     state
@@ -286,7 +286,7 @@ fn middlewares_and_load_balancers_are_bound_where_they_resolve_first() {
         .spec
         .labels
         .insert(office.into(), "true".into());
-    bindings::update(state, "gate");
+    name_bindings::update(state, "gate");
     let item = &routes(state).exposed["a_web"];
     assert_eq!(item.bound_middlewares, ["office@file", "own"]);
     assert_eq!(item.bound_load_balancers, ["api"]);

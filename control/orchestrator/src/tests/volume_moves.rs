@@ -11,10 +11,10 @@ use skep_model::*;
 
 use super::script::moves::start;
 use super::world::*;
-use crate::placement::UNPIN_LABEL;
+use crate::placement_labels::UNPIN_LABEL;
 use crate::snapshot::{decode, encode};
 use crate::state::*;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const SERVICES: [(&str, &[&str]); 3] = [("db", &["a", "b"]), ("dump", &["b"]), ("other", &["c"])];
@@ -226,7 +226,7 @@ impl Simulation {
     }
 
     fn start(&mut self, volume: &str, to: &str) {
-        let from = local::only_node(&self.world.state, volume).map_or("n1", |node| &node.id);
+        let from = local_volumes::only_node(&self.world.state, volume).map_or("n1", |node| &node.id);
         if let Ok(change) = start(&self.world, &format!("m{}", self.started), volume, from, to) {
             self.started += 1;
             self.world.apply(change);

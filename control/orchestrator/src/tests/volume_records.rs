@@ -6,8 +6,8 @@ use super::volume_backups::{accept, add_node, create, faults, items, report, tic
 use super::world::World;
 use crate::state::should_run;
 use crate::volume::data_choice::{self, Choice};
-use crate::volume_data::local;
-use crate::volume_data::records::node::{DiskState, Step, step};
+use crate::volume_data::local_volumes;
+use crate::volume_data::records::disk_state::{DiskState, Step, step};
 
 /// `db` has run with `data` and `log` on `n1`, and both are in the backup `b1`. `n2` is empty.
 fn saved() -> World {
@@ -179,9 +179,9 @@ fn a_restore_does_not_replace_another_volume_of_that_name() {
         spec.task.placement.get_or_insert_default().constraints = vec!["node.hostname==n2".to_string()];
     });
     world.settle();
-    let other = local::record(&world.state, "n2", "data").unwrap().clone();
+    let other = local_volumes::record(&world.state, "n2", "data").unwrap().clone();
     remove_node(&mut world, "n1");
-    assert_eq!(local::record(&world.state, "n2", "data"), Some(&other));
+    assert_eq!(local_volumes::record(&world.state, "n2", "data"), Some(&other));
     assert!(
         faults(&world)
             .concat()

@@ -11,7 +11,7 @@ use skep_model::*;
 use super::catalog::Followers;
 use crate::assign::assign;
 use crate::check;
-use crate::failures::FailureTracker;
+use crate::failure_tracker::FailureTracker;
 use crate::plan::{Plan, SkipCache, plan};
 use crate::state::*;
 

@@ -4,8 +4,9 @@
 //!
 //! A restore is the only job that stops tasks. Its node first downloads the data next to the volume, while
 //! the tasks keep running. The node's report then starts the phase `Swapping`. The planner stops the tasks
-//! (`plan/volume_moves.rs`), and new tasks are kept off the node (`excluded_nodes` in `local.rs`). The node
-//! swaps the downloaded data into the volume, and its final report lets the tasks start.
+//! (`plan/volume_moves.rs`), and new tasks are kept off the node (`excluded_nodes` in
+//! `volume_data/local_volumes.rs`). The node swaps the downloaded data into the volume, and its final report
+//! lets the tasks start.
 
 pub mod assignments;
 pub mod policy;

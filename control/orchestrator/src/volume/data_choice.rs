@@ -4,7 +4,7 @@ use skep_model::*;
 
 use crate::state::{ClusterState, node_name};
 use crate::volume::replication::failover;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup;
 
@@ -26,7 +26,7 @@ pub fn find<'a>(state: &'a ClusterState, reference: &str) -> Result<&'a VolumeRe
     if let Some(record) = state.volumes.get(reference) {
         return Ok(record);
     }
-    match Vec::from_iter(local::named(state, reference)).as_slice() {
+    match Vec::from_iter(local_volumes::named(state, reference)).as_slice() {
         [record] => Ok(record),
         [] => Err(format!("the swarm has no record of a volume {reference}")),
         several => {

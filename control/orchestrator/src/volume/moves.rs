@@ -9,13 +9,13 @@ use std::sync::Arc;
 use skep_model::*;
 
 use crate::constraint;
-use crate::failures::FailureTracker;
-use crate::placement::{self, AFFINITY_LABEL, UNPIN_LABEL};
+use crate::failure_tracker::FailureTracker;
+use crate::placement_labels::{self, AFFINITY_LABEL, UNPIN_LABEL};
 use crate::scheduler::filter::{Filter, TaskFilters};
 use crate::scheduler::{explain, node_info};
 use crate::state::*;
 use crate::volume_data::records::lookup;
-use crate::volume_data::{bind_mounts, local};
+use crate::volume_data::{bind_mounts, local_volumes};
 
 /// A task that has its data on the node of a [`VolumeUsers`].
 #[derive(Clone)]
@@ -54,7 +54,7 @@ impl<'a> VolumeUsers<'a> {
             .filter(|t| !t.spec.container.mounts.is_empty())
         {
             let waits_here = task.preassigned && occupies_slot(task) && !has_ended(task);
-            if task.node_id == node_id && (local::is_live(task) || waits_here) {
+            if task.node_id == node_id && (local_volumes::is_live(task) || waits_here) {
                 tasks.push(task.clone());
             }
             if !task.preassigned && task.desired_state < TaskState::Remove as i32 {
@@ -64,10 +64,13 @@ impl<'a> VolumeUsers<'a> {
                 }
             }
         }
-        let has_idle_data_here =
-            |task: &&Arc<Task>| !local::is_live(task) && local::node_with_data(task) == node_id;
+        let has_idle_data_here = |task: &&Arc<Task>| {
+            !local_volumes::is_live(task) && local_volumes::node_with_data(task) == node_id
+        };
         tasks.extend(newest.values().copied().filter(has_idle_data_here).cloned());
-        let has_node = |task: &&&Arc<Task>| local::is_live(task) || !local::node_with_data(task).is_empty();
+        let has_node = |task: &&&Arc<Task>| {
+            local_volumes::is_live(task) || !local_volumes::node_with_data(task).is_empty()
+        };
         let active: BTreeSet<&str> = newest
             .values()
             .filter(has_node)
@@ -158,8 +161,8 @@ impl<'a> VolumeUsers<'a> {
 /// The task's volumes on the node. A waiting task may have volumes on several nodes, and a move must be able
 /// to bring them together.
 fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<String> {
-    let mut names = local::task_volumes(state, task);
-    if !local::is_live(task) {
+    let mut names = local_volumes::task_volumes(state, task);
+    if !local_volumes::is_live(task) {
         for record in lookup::slot_volumes(state, task) {
             if record.node_id != node_id && lookup::is_pinned(state, record) {
                 names.remove(&record.name);
@@ -172,7 +175,7 @@ fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<Stri
 /// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. The
 /// service's data could be on any node, but its volumes still belong together.
 fn placeholder_task(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
-    if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
+    if mode_of(&service.spec).starts_with("global") || !placement_labels::stays_with_data(service) {
         return None;
     }
     let task = lookup::placeholder(service, 1);
@@ -197,7 +200,7 @@ impl MoveGroup<'_> {
         let running = self
             .tasks
             .iter()
-            .filter(|t| local::is_live(t) && t.job_iteration.is_none());
+            .filter(|t| local_volumes::is_live(t) && t.job_iteration.is_none());
         running.map(|task| task.service.name.as_str()).collect()
     }
 
@@ -220,7 +223,7 @@ impl MoveGroup<'_> {
         // A directory with a record needs no service that lists it in `skep.volume.folders`. It had the label
         // when it was moved before, and its services may be gone now.
         let is_unnamed = |volume: &&String| {
-            bind_mounts::is_dir(volume) && local::record(self.state, self.node_id, volume).is_none()
+            bind_mounts::is_dir(volume) && local_volumes::record(self.state, self.node_id, volume).is_none()
         };
         if let Some(dir) = self
             .volumes
@@ -249,7 +252,7 @@ impl MoveGroup<'_> {
                 Some(format!(
                     "service {name} has the label {AFFINITY_LABEL}=false, so it does not follow its data"
                 ))
-            } else if local::local_mounts(task).any(local::has_variable_name) {
+            } else if local_volumes::local_mounts(task).any(local_volumes::has_variable_name) {
                 Some(format!("service {name} names a volume after its node or task"))
             } else {
                 None
@@ -258,17 +261,17 @@ impl MoveGroup<'_> {
     }
 
     fn moved_away_reason(&self, volume: &str) -> Option<String> {
-        if local::record(self.state, self.node_id, volume).is_some() {
+        if local_volumes::record(self.state, self.node_id, volume).is_some() {
             return None;
         }
-        let mut records = local::named(self.state, volume);
+        let mut records = local_volumes::named(self.state, volume);
         if let Some(moved) = records.find(|record| record.previous_nodes.iter().any(|id| id == self.node_id))
         {
             return Some(format!("{volume} has moved to {}", moved.hostname));
         }
         // If services last used the volume on another node, the data here may be stale. A move would then
         // overwrite the valid data.
-        let to = local::only_node(self.state, volume)?;
+        let to = local_volumes::only_node(self.state, volume)?;
         let is_leftover = self.tasks.iter().all(|task| task.id.is_empty());
         is_leftover.then(|| {
             format!(
@@ -296,7 +299,7 @@ impl MoveGroup<'_> {
         // has no data of that name there.
         let is_waiting = |task: &Task| {
             let records = lookup::slot_volumes(state, task);
-            !local::is_live(task) && records.iter().any(|record| record.node_id == self.node_id)
+            !local_volumes::is_live(task) && records.iter().any(|record| record.node_id == self.node_id)
         };
         if let Some(task) = on_target.find(|task| !task.id.is_empty() && !is_waiting(task)) {
             return Some(format!(
@@ -469,9 +472,9 @@ pub fn warning(state: &ClusterState, service: &Service, spec: &ServiceSpec) -> O
         .tasks
         .by(By::Service, &service.id)
         .filter(|task| should_run(task));
-    let mut tied = tasks.filter(|task| !task.preassigned && local::is_tied(state, &updated, task));
+    let mut tied = tasks.filter(|task| !task.preassigned && local_volumes::is_tied(state, &updated, task));
     tied.find_map(|task| {
-        let node = state.nodes.get(local::node_with_data(task))?;
+        let node = state.nodes.get(local_volumes::node_with_data(task))?;
         let is_allowed = constraints.iter().all(|rule| rule.is_met(node) || is_unpinned && rule.is_pin());
         (!is_allowed).then(|| {
             format!(

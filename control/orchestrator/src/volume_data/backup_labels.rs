@@ -4,8 +4,8 @@
 use skep_model::*;
 
 use crate::labels;
-use crate::placement::AFFINITY_LABEL;
-use crate::volume_data::local;
+use crate::placement_labels::AFFINITY_LABEL;
+use crate::volume_data::local_volumes;
 
 /// The label that controls backups. Its value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
 pub const BACKUP: &str = "skep.volume.backup";
@@ -76,7 +76,7 @@ pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     } else if task.is_data_elsewhere {
         Some("its data is not on the node".to_string())
     } else {
-        let varies = local::local_mounts(task).any(local::is_named_after_task);
+        let varies = local_volumes::local_mounts(task).any(local_volumes::is_named_after_task);
         varies.then(|| format!("service {name} names a volume after its task"))
     }
 }

@@ -9,9 +9,9 @@ use skep_ebpf_common::{
     Address, MAX_PUBLISHED_BY_HOST, PUBLISHED_V6, PublishedKey, TASK_DRAINING, TaskValue, published,
 };
 
-use crate::core::contents::address;
+use crate::core::local_access::placeholders;
+use crate::core::map_contents::address;
 use crate::core::rows::{self, Candidate};
-use crate::core::sockets::placeholders;
 use crate::tables::{PublishedEntry, Tables};
 
 /// Why a port could not be published as requested.

@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 
 use skep_common::chain;
 
-use super::previous::PreviousLayout;
+use super::previous_layout::PreviousLayout;
 use super::{Datapath, DatapathError};
 use crate::core::uplinks::uplinks;
 use crate::io::attach_point::AttachPoint;
-use crate::io::object::{self, Program};
+use crate::io::program_loader::{self, Program};
 use crate::io::{attach, flows};
 use crate::tables::{SyncReport, Tables};
 
@@ -188,9 +188,9 @@ impl Datapath {
 
     /// Reloads the programs without the upgrade logic, and attaches them with the requested hook.
     fn reload(&mut self) -> Result<(), DatapathError> {
-        self.object = object::load(&self.source(), &self.constants)?;
+        self.object = program_loader::load(&self.source(), &self.constants)?;
         if self.has_ipv6 {
-            object::load_v6(&mut self.object, &self.pins)?;
+            program_loader::load_v6(&mut self.object, &self.pins)?;
         }
         self.hook = self.requested_hook;
         self.take_over()

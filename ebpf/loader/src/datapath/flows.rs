@@ -1,6 +1,6 @@
 //! Maintains the flow tables. Removes closed and expired flows, and evicts flows from a full table. Also
 //! reports how full the tables are, and counts a task's open connections. `ebpf/common/src/state.rs` has the
-//! idle timeouts, `core/eviction.rs` chooses the flows to evict, and `io/flows.rs` reads the maps.
+//! idle timeouts, `core/flow_eviction.rs` chooses the flows to evict, and `io/flows.rs` reads the maps.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -11,8 +11,8 @@ use skep_ebpf_common::state::{TCP, is_open, lifetime_s};
 use skep_ebpf_common::{FLOW_MESH, FLOW_VIP, FlowKey, FlowValue};
 
 use super::{Datapath, DatapathError};
-use crate::core::contents::address;
-use crate::core::eviction::{self, Candidate};
+use crate::core::flow_eviction::{self, Candidate};
+use crate::core::map_contents::address;
 use crate::io::flows::{ESTABLISHED, FlowTable, HalfOpenTables, Pressure};
 use crate::tables::{FlowReport, FlowUsage, TableUsage};
 
@@ -90,7 +90,7 @@ impl FlowTables {
             report.half_open += left;
             report.expired += expired;
         }
-        if eviction::is_full(established as usize + waiting.len(), report.limit as usize) {
+        if flow_eviction::is_full(established as usize + waiting.len(), report.limit as usize) {
             report.evicted = self.evict(&waiting, now_s)?;
             report.established = established.saturating_sub(report.evicted);
         }
@@ -111,7 +111,7 @@ impl FlowTables {
             candidates.push(Candidate { key, idle_s });
         })?;
         let mut evicted = 0;
-        for flow in eviction::select_victims(candidates, waiting, self.established.limit() as usize) {
+        for flow in flow_eviction::select_victims(candidates, waiting, self.established.limit() as usize) {
             // Keep a flow that has become active since the scan.
             let is_idle = |value: &FlowValue| now_s.saturating_sub(value.last_seen_s) >= flow.idle_s / 2;
             evicted += u64::from(self.established.remove_if(&flow.key, is_idle)?);

@@ -8,7 +8,7 @@ use aya::maps::{HashMap, MapData};
 use skep_ebpf_common::{Address, HolderValue, MARK_GONE, MARK_SILENT, RECOVERY_TIME_S};
 
 use super::{Datapath, DatapathError};
-use crate::core::contents::address;
+use crate::core::map_contents::address;
 use crate::io::table;
 
 /// Separate handles to `MARKS` and `HOLDERS`, for use on any thread. The entries outlive this value.

@@ -1,7 +1,7 @@
 //! Writes published ports with their tasks and rows to the eBPF maps. Each new task list is written beside
 //! the old one, so that clients notice nothing. Reports each port that could not be written in the requested
-//! form. `core/rows.rs` decides which task a client gets, and `core/slots.rs` allocates the space in the
-//! arrays.
+//! form. `core/rows.rs` decides which task a client gets, and `core/slot_allocator.rs` allocates the space in
+//! the arrays.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use skep_ebpf_common::{
 
 use super::{Datapath, DatapathError};
 use crate::core::published::{Group, KeyedPort, PublishError, groups, keyed_ports};
-use crate::core::slots::{Slot, SlotAllocator};
-use crate::core::{history, rows};
+use crate::core::slot_allocator::{Slot, SlotAllocator};
+use crate::core::{rows, task_history};
 use crate::tables::{SyncReport, Tables};
 
 /// Where the eBPF arrays store the lookup table and the task list that a group of ports shares.
@@ -67,7 +67,7 @@ impl Datapath {
                 if self.previous.is_some() {
                     // The port's task list is in the previous layout's maps. Assume that it has changed
                     // recently.
-                    group.version = history::next_version(0, now);
+                    group.version = task_history::next_version(0, now);
                 }
                 continue;
             };
@@ -75,8 +75,8 @@ impl Datapath {
                 Some(list) => list.to_vec(),
                 None => self.maps.read_tasks(port)?,
             };
-            let next = history::next_version(port.version, now);
-            let new = history::update(&old, &group.tasks, next, now.as_secs() as u32);
+            let next = task_history::next_version(port.version, now);
+            let new = task_history::update(&old, &group.tasks, next, now.as_secs() as u32);
             let changes_affinity = |(key, entry): &KeyedPort| {
                 let actual = self.maps.published.actual.get(key);
                 actual.is_some_and(|port| (port.flags ^ entry.flags) & published::BY_CLIENT != 0)
@@ -131,7 +131,7 @@ impl Datapath {
         report: &mut SyncReport,
     ) -> Result<GroupLocation, DatapathError> {
         let (tasks_base, length) = self.exclusive_list(group).unwrap_or_default();
-        let mut tasks = history::current(&group.tasks).to_vec();
+        let mut tasks = task_history::current(&group.tasks).to_vec();
         tasks.sort_by_key(|task| task.flags & TASK_DRAINING);
         tasks.truncate(length as usize);
         tasks.sort_unstable();

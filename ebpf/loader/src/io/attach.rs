@@ -12,7 +12,7 @@ use aya::programs::{LinkOrder, ProgramError, TcAttachType};
 use aya::sys::SyscallError;
 
 use crate::io::attach_point::{AttachError, AttachPoint, Attachment, Hook};
-use crate::io::{bpffs, clsact, device, object};
+use crate::io::{bpffs, clsact, device, program_loader};
 
 /// Lists the pinned links and recorded filters. Their interfaces may no longer exist.
 pub fn attachments(pins: &Path) -> Result<Vec<Attachment>, AttachError> {
@@ -34,7 +34,7 @@ pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<
     }
     bpffs::remove(&path)?;
     let interface = device::name(point.ifindex)?;
-    let program = object::get(object, point.program)?;
+    let program = program_loader::get(object, point.program)?;
     let failed = |source| AttachError::Attach {
         program: point.program.name(),
         interface: interface.as_str().into(),
@@ -90,7 +90,7 @@ fn replace_link(object: &mut Ebpf, path: &Path, point: AttachPoint) -> Result<bo
         source,
     };
     let link: SchedClassifierLink = FdLink::from(pinned).try_into().map_err(keep)?;
-    let program = object::get(object, point.program)?;
+    let program = program_loader::get(object, point.program)?;
     let failed = |source| AttachError::Attach {
         program: point.program.name(),
         interface: point.ifindex.to_string().into(),

@@ -9,7 +9,7 @@ use aya::programs::links::LinkError;
 use skep_common::{FileError, chain};
 
 use crate::io::device::DeviceError;
-use crate::io::object::{ObjectError, Program};
+use crate::io::program_loader::{ObjectError, Program};
 
 /// The kernel mechanism that attaches programs to interfaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

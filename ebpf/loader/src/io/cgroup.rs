@@ -14,7 +14,7 @@ use aya::programs::links::{FdLink, LinkError};
 use aya::programs::{CgroupAttachMode, CgroupSockAddr, CgroupSockAddrAttachType as Call, ProgramError};
 use skep_common::{FileContext, FileError, chain};
 
-use crate::io::{bpffs, link, program_cache};
+use crate::io::{bpffs, link_update, program_cache};
 
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
@@ -117,7 +117,7 @@ fn attach_one(object: &mut Ebpf, pins: &Path, program: &'static str) -> Result<(
     let path = pin(pins, program);
     let loaded = get(object, program)?;
     let failed = |source| CgroupError::Load { program, source };
-    if link::update(&path, loaded.fd().map_err(failed)?)? {
+    if link_update::update(&path, loaded.fd().map_err(failed)?)? {
         return Ok(());
     }
     bpffs::remove(&path)?;

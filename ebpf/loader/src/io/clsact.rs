@@ -14,9 +14,8 @@ use aya::programs::tc::{
 use aya::programs::{ProgramError, TcAttachType};
 
 use crate::io::attach_point::{AttachError, AttachPoint, Attachment};
-use crate::io::bpffs;
 use crate::io::device::{self, DeviceError};
-use crate::io::object;
+use crate::io::{bpffs, program_loader};
 
 const PRIORITY: u16 = 1;
 
@@ -44,7 +43,7 @@ pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<
         Err(error) => return Err(failed(error.into())),
     }
     if !replace(object, pins, point)? {
-        let program = object::get(object, point.program)?;
+        let program = program_loader::get(object, point.program)?;
         let options = TcAttachOptions::Netlink(NlOptions {
             priority: PRIORITY,
             handle: handle(pins),
@@ -61,7 +60,7 @@ pub fn replace(object: &mut Ebpf, pins: &Path, point: AttachPoint) -> Result<boo
     let Some(interface) = interface_name(point)? else {
         return Ok(false);
     };
-    let program = object::get(object, point.program)?;
+    let program = program_loader::get(object, point.program)?;
     let replaced = filter(pins, &interface)
         .and_then(|filter| program.attach_to_link(filter))
         .and_then(|id| program.take_link(id));

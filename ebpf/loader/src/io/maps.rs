@@ -11,8 +11,8 @@ use aya::maps::{Array, HashMap, MapData, MapInfo, PerCpuArray};
 use aya::{Ebpf, Pod};
 use skep_ebpf_common::*;
 
-use crate::core::contents::{Contents, content_maps};
-use crate::io::allowed::AllowedSets;
+use crate::core::map_contents::{Contents, content_maps};
+use crate::io::allow_lists::AllowedSets;
 use crate::io::table::{MapsError, Table, open, remove};
 
 /// Names of the pinned maps that user space reads or writes, with the sizes of their keys and values.

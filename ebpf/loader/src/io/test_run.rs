@@ -8,7 +8,7 @@ use aya::programs::{ProgramError, TestRun, TestRunOptions};
 use skep_common::chain;
 use skep_ebpf_common::{DropReason, VERDICT_DROP, VERDICT_PASS, VERDICT_REDIRECT};
 
-use crate::io::object::{self, ObjectError, Program};
+use crate::io::program_loader::{self, ObjectError, Program};
 
 /// The offsets of the fields `ifindex` and `cb` in `struct __sk_buff` (linux/bpf.h).
 const IFINDEX: usize = 40;
@@ -91,7 +91,7 @@ pub fn run(
         repeat: packet.repeat,
         ..TestRunOptions::default()
     };
-    let result = object::get(object, program)?
+    let result = program_loader::get(object, program)?
         .test_run(options)
         .map_err(|source| TestRunError::Run {
             program: name,

@@ -13,8 +13,8 @@ use skep_orchestrator::state::ClusterState;
 
 use crate::core::inventory::{ACME_LABEL, Order, PROGRESS_LABEL};
 use crate::core::names::{Names, object_name, title};
+use crate::core::order_progress::Progress;
 use crate::core::order_status::PendingChallenge;
-use crate::core::progress::Progress;
 use crate::core::settings::Server;
 
 pub struct CertificateStore {

@@ -19,7 +19,7 @@ use skep_orchestrator::state::ClusterState;
 
 use super::certificate::{Certificate, CertificateError, read};
 use super::names::{Names, covers, from_title, wildcard};
-use super::progress::Progress;
+use super::order_progress::Progress;
 
 pub const ACME_LABEL: &str = "skep.gateway.acme";
 pub const PROGRESS_LABEL: &str = "skep.gateway.progress";

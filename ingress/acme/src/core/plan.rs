@@ -10,7 +10,7 @@ use super::certificate::Certificate;
 use super::desired::DesiredCertificate;
 use super::inventory::{Inventory, NameIndex, Order, StoredCertificate};
 use super::names::Names;
-use super::progress::Progress;
+use super::order_progress::Progress;
 use super::rate_limit::{Attempt, Candidate, admit};
 use super::renewal::{Renewals, renew_at};
 use super::settings::is_staging;

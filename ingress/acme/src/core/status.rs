@@ -180,7 +180,7 @@ mod tests {
     use super::*;
     use crate::core::certificate::{Certificate, CertificateError};
     use crate::core::names::from_title;
-    use crate::core::progress::Progress;
+    use crate::core::order_progress::Progress;
 
     fn wish(names: &str) -> DesiredCertificate {
         DesiredCertificate {

@@ -1,5 +1,5 @@
-//! Leases ensure that only one node holds a floating IP at a time. `lease/observer.rs` sets how long a
-//! lease lasts. `lease/owner.rs` decides which node gets an address and when another node takes over.
+//! Leases ensure that only one node holds a floating IP at a time. `lease/granting.rs` sets how long a
+//! lease lasts. `lease/claiming.rs` decides which node gets an address and when another node takes over.
 //!
 //! Nodes agree on the holder without the managers. The functions here take the time and the messages as
 //! arguments.
@@ -24,16 +24,16 @@
 //! new set. It is also safe if the old holder and the new claimant can both reach the same node, because
 //! every node adopts the newest configuration (epoch) that it receives.
 //!
-//! - [`observer`] records which node an observer has granted an address to.
-//! - [`owner`] claims an address and hands it over, on a node that may hold it.
+//! - [`granting`] records which node an observer has granted an address to.
+//! - [`claiming`] claims an address and hands it over, on a node that may hold it.
 //! - [`holder_state`] tracks the current holder, on every node.
 //! - [`address`] combines the three for one address.
 
 pub mod address;
+pub mod claiming;
 mod environment;
+pub mod granting;
 pub mod holder_state;
-pub mod observer;
-pub mod owner;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ use crate::core::message::{Part, Tenure};
 use crate::core::probe_spec::Lease;
 use address::Address;
 pub use environment::{Context, Environment};
-pub use observer::LEASE;
+pub use granting::LEASE;
 
 /// One node's state for all leases.
 #[derive(Debug)]

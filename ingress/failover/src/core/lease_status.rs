@@ -1,5 +1,5 @@
-//! Records which node holds a floating IP, since when, and why. Users see the reason as text, such as
-//! "first holder", "lease of ... ended" or "handed over by ...". `lease/owner.rs` decides which node gets an
+//! Records which node holds a floating IP, since when, and why. Users see the reason as text, such as "first
+//! holder", "lease of ... ended" or "handed over by ...". `lease/claiming.rs` decides which node gets an
 //! address.
 
 use std::fmt::{self, Display, Formatter};

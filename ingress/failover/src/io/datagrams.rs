@@ -1,6 +1,6 @@
 //! Sends and receives the probes' UDP packets. Reads queued packets from the kernel even before the async
 //! runtime has noticed them. Otherwise, a process would overlook these packets after a short pause, and would
-//! consider other nodes dead. See `socket.rs` for the port.
+//! consider other nodes dead. See `probe_handle.rs` for the port.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! Checks whether the data plane of a silent node still works, by sending an echo packet (as in BFD) to its
 //! probe port. The node's eBPF program reflects the packet without the agent. On an interface without the
 //! program, the kernel sends "port unreachable" while the port is closed. Both count as a reply, which
-//! `core/hosts.rs` interprets.
+//! `core/host_liveness.rs` interprets.
 //!
 //! Echo packets use a separate socket, because a pending ICMP error fails the socket's next call, even one
 //! for another host.

@@ -13,17 +13,17 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::core::detector::{INTERVAL, STARVED_AFTER};
-use crate::core::hosts::Hosts;
+use crate::core::host_liveness::Hosts;
 use crate::core::keys::Keys;
 use crate::core::lease::Environment;
 use crate::core::lease_status::LeaseStatus;
 use crate::core::message::{MAX_LEN, Message};
-use crate::core::node::{Event, Node};
+use crate::core::node_state::{Event, Node};
 use crate::core::path_fault::{PathFault, Sources};
 use crate::core::probe_spec::ProbeSpec;
+use crate::io::callbacks::Sink;
 use crate::io::datagrams::Datagrams;
 use crate::io::echo::EchoSocket;
-use crate::io::sink::Sink;
 use crate::io::{clock, priority};
 
 /// The delay after a receive error, so that a persistent error does not cause a busy loop.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::core::keys::Keys;
 use crate::core::lease::Environment;
 use crate::core::message::Message;
-use crate::core::node::{Event, Node};
+use crate::core::node_state::{Event, Node};
 use crate::core::path_fault::Silence;
 use crate::core::probe_spec::{Lease, Peer, ProbeSpec};
 

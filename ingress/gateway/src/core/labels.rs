@@ -7,20 +7,20 @@
 
 mod group;
 mod names;
-mod options;
 mod routers;
 mod targets;
 mod traefik_v1;
+mod value_parser;
 
 use std::sync::Arc;
 
-use super::problem::{Problem, Severity};
+use super::label_problem::{Problem, Severity};
 use crate::feed::Labels;
 pub use group::{MiddlewareSpec, group_labels};
 pub use names::{lookup_key, normalize};
-pub use options::{Fields, Options, flag, list};
 pub use routers::{RouterSpec, ServiceRef};
 pub use targets::{Scheme, Sticky, TargetSpec};
+pub use value_parser::{Fields, Options, flag, list};
 
 /// The parsed labels of one service.
 #[derive(Debug)]
@@ -63,10 +63,14 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
         key.starts_with("traefik.enabl") && key != "traefik.enable"
     };
     let is_disabled = match grouped.general.get("enable") {
-        Some(value) => options::flag(value) != Ok(true),
+        Some(value) => value_parser::flag(value) != Ok(true),
         None => labels.keys().any(is_misspelt),
     };
-    let exposure = match grouped.general.get("enable").map(|value| options::flag(value)) {
+    let exposure = match grouped
+        .general
+        .get("enable")
+        .map(|value| value_parser::flag(value))
+    {
         _ if grouped.has_skep_labels => Exposure::Yes,
         Some(Ok(true)) => Exposure::Yes,
         Some(Ok(false)) => Exposure::No,
@@ -103,7 +107,7 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
         grouped
             .general
             .get(key)
-            .is_some_and(|value| options::flag(value) == Ok(true))
+            .is_some_and(|value| value_parser::flag(value) == Ok(true))
     };
     ParsedLabels {
         exposure,

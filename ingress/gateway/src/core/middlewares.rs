@@ -16,8 +16,8 @@ mod proxy_options;
 mod rate_limit;
 mod redirects;
 pub(crate) mod registry;
+mod request_source;
 pub(crate) mod resolve;
-mod source;
 
 use std::sync::Arc;
 

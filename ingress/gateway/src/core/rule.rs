@@ -1,19 +1,19 @@
 //! The rule of a router, such as ``Host(`shop.example.com`) && PathPrefix(`/api`)``, in the syntax of Traefik
 //! v3.
 //!
-//! `rule/syntax.rs` parses and prints rules. `rule/translate.rs` converts Traefik v2 rules to v3.
+//! `rule/syntax.rs` parses and prints rules. `rule/traefik_v2.rs` converts Traefik v2 rules to v3.
 //! `rule/matcher.rs` compares a request with one matcher.
 
 mod matcher;
 mod syntax;
-mod translate;
+mod traefik_v2;
 
 use std::collections::BTreeSet;
 
 use matcher::Matcher;
 pub use matcher::{HostKey, MatchInput, parse_network};
 use syntax::Expression;
-pub use translate::Syntax;
+pub use traefik_v2::Syntax;
 
 /// A compiled rule that can be matched against requests.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Rule {
     /// Returns a message for users that says what is wrong and where.
     pub fn parse(text: &str, syntax: Syntax) -> Result<(Rule, Option<String>), String> {
         let parsed = syntax::parse(text)?;
-        let modern = translate::to_v3(&parsed, syntax);
+        let modern = traefik_v2::to_v3(&parsed, syntax);
         let tree = compile(&modern, false)?;
         let mut names = Vec::new();
         tree.names(&mut names);
@@ -67,7 +67,7 @@ impl Rule {
     pub fn approximate(text: &str, syntax: Syntax) -> Rule {
         let parse = |text: &str| {
             Some(widen(
-                &translate::to_v3(&syntax::parse(text).ok()?, syntax),
+                &traefik_v2::to_v3(&syntax::parse(text).ok()?, syntax),
                 false,
             ))
         };

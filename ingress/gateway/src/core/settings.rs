@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use super::problem::{Problem, Severity};
+use super::label_problem::{Problem, Severity};
 use super::rule::parse_network;
 use super::{known_labels, labels};
 use crate::feed::Labels;

@@ -1,36 +1,36 @@
 //! Builds the table of routers, and finds the router for a request. `table/catalog.rs` reads the services'
-//! labels. `table/merge.rs` resolves names that several services define. `table/link.rs` decides whether a
-//! router can serve requests. `table/index.rs` keeps look-ups fast. `table/invalid.rs` closes the paths of
-//! routers that cannot be parsed.
+//! labels. `table/merge.rs` resolves names that several services define. `table/router_linker.rs` decides
+//! whether a router can serve requests. `table/index.rs` keeps look-ups fast. `table/invalid_routers.rs`
+//! closes the paths of routers that cannot be parsed.
 
 mod catalog;
 mod index;
-mod invalid;
-mod link;
+mod invalid_routers;
 mod merge;
 mod router;
+mod router_linker;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::Uri;
 
+use super::label_problem::Problem;
 use super::labels::ParsedLabels;
 pub use super::labels::{Scheme, Sticky};
-use super::meter::Meters;
 use super::middlewares::resolve::Resolver;
-use super::problem::Problem;
 use super::request::Request;
+use super::request_counters::Meters;
 use super::rule::MatchInput;
 use crate::feed::{ExposedService, Feed};
 use catalog::Catalog;
 pub use catalog::RouterStatus;
 use index::{Index, Route};
-use invalid::InvalidRoutes;
-use link::Linker;
-pub use link::State;
+use invalid_routers::InvalidRoutes;
 use merge::{RoutedService, Targets};
 pub use router::{Router, Target};
+use router_linker::Linker;
+pub use router_linker::State;
 
 /// The routing table. It is rebuilt whenever the feed changes. Look-ups by host do not slow down with the
 /// number of routers.

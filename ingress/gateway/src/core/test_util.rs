@@ -6,8 +6,8 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
-use super::chain::{Chain, ChainRun, Step};
 use super::labels;
+use super::middleware_chain::{Chain, ChainRun, Step};
 use super::middlewares::context::Uptime;
 use super::middlewares::registry::{Definition, Owner, Registry};
 use super::middlewares::resolve::Resolver;

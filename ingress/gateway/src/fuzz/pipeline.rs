@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use skep_fuzz::reach;
 
-use crate::core::chain::Step;
 use crate::core::compression;
+use crate::core::middleware_chain::Step;
 use crate::core::request::{Request, RequestChanges, Subresponse, apply};
 use crate::core::table::{RouteDecision, Table};
 

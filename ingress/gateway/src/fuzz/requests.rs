@@ -13,7 +13,7 @@ use pingora_http::RequestHeader;
 use skep_fuzz::{Format, Run, Target, reach};
 
 use super::pipeline::pass;
-use crate::core::forwarding::{self, Origin};
+use crate::core::forwarding_headers::{self, Origin};
 use crate::core::framing;
 use crate::core::request::{Request, apply};
 use crate::core::request_target::RequestLine;
@@ -115,10 +115,10 @@ async fn receive(bytes: Vec<u8>) -> Option<RequestHeader> {
         reach("ambiguous");
         return None;
     }
-    forwarding::edit_headers(&mut head, |headers| {
-        forwarding::remove_hop_by_hop(headers);
-        forwarding::join_cookies(headers);
-        forwarding::remove_untrusted_headers(headers, false);
+    forwarding_headers::edit_headers(&mut head, |headers| {
+        forwarding_headers::remove_hop_by_hop(headers);
+        forwarding_headers::join_cookies(headers);
+        forwarding_headers::remove_untrusted_headers(headers, false);
     });
     Some(head)
 }
@@ -126,7 +126,7 @@ async fn receive(bytes: Vec<u8>) -> Option<RequestHeader> {
 fn route(table: &Table, head: RequestHeader) {
     static ROOT: PathAndQuery = PathAndQuery::from_static("/");
     assert_eq!(
-        forwarding::client_address(&head.headers, CLIENT, |_| false),
+        forwarding_headers::client_address(&head.headers, CLIENT, |_| false),
         CLIENT
     );
     let host = framing::host(&head.headers);
@@ -156,7 +156,7 @@ fn route(table: &Table, head: RequestHeader) {
         is_tls: false,
         server: &server,
     };
-    forwarding::set_forwarding_headers(&mut headers, &origin);
+    forwarding_headers::set_forwarding_headers(&mut headers, &origin);
     apply(&changes.headers, &mut headers);
     check_headers(&headers);
 }

@@ -22,17 +22,17 @@ use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, Sleep};
 
-use self::burst::Burst;
+use self::http2_throttle::Burst;
 use super::body_tracker::UnsentGuard;
 use super::memory_budget::MemoryAccount;
 use crate::core::request_target::RequestLine;
 use crate::core::request_target::frames::FrameRewriter;
-pub use shared::{ConnectionState, Phase};
+pub use shared_state::{ConnectionState, Phase};
 pub use socket::Socket;
 
-mod burst;
+mod http2_throttle;
 mod read;
-mod shared;
+mod shared_state;
 mod socket;
 mod write;
 
@@ -108,7 +108,7 @@ impl Connection {
                     Vec::new(),
                 ))
             }),
-            digest: Arc::new(shared::digest(state.clone())),
+            digest: Arc::new(shared_state::digest(state.clone())),
             state,
             socket: Some(socket),
             read_ahead: Vec::new(),

@@ -17,7 +17,7 @@ use super::body_tracker::BodyTracker;
 use super::connection::ConnectionState;
 use super::limits::REQUEST_MEMORY;
 use super::proxy::Proxy;
-use super::upload::Upload;
+use super::upload_timeout::Upload;
 use crate::core::framing;
 
 /// The connection-level receive window: how many body bytes a client may send in total before the tasks read

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use skep_common::limiter::Source;
 use tokio::sync::{Notify, Semaphore};
 
-use super::handshakes::HandshakeLimiter;
+use super::handshake_limiter::HandshakeLimiter;
 use super::memory_budget::{MemoryAccount, MemoryBudget, Reservation};
 
 /// The minimum number of bytes that a client must read within [`Timeouts::stall`].
@@ -82,7 +82,7 @@ pub struct Limits {
     /// Whether the container has a memory limit. Socket buffers count against that limit, so they are then
     /// kept small.
     pub has_memory_limit: bool,
-    /// The permits for parsing HTTP/2 bursts; see `connection/burst.rs`.
+    /// The permits for parsing HTTP/2 bursts; see `connection/http2_throttle.rs`.
     pub bursts: Arc<Semaphore>,
     max_per_client: u32,
     open: AtomicUsize,

@@ -22,9 +22,9 @@ use tracing::warn;
 use self::compression::Compression;
 use self::context::{ProxyContext, error_status};
 use super::connection::Phase;
-use super::dial::SentRequest;
 use super::state::Gateway;
-use crate::core::forwarding::{self, Origin};
+use super::upstream_connections::SentRequest;
+use crate::core::forwarding_headers::{self, Origin};
 use crate::core::request;
 
 mod compression;
@@ -203,9 +203,9 @@ impl ProxyHttp for Proxy {
             _ => None,
         };
         let is_http2 = request.version == Version::HTTP_2;
-        forwarding::edit_headers(request, |headers| {
+        forwarding_headers::edit_headers(request, |headers| {
             if !is_http2 {
-                forwarding::restore_upgrade(session.req_header(), headers);
+                forwarding_headers::restore_upgrade(session.req_header(), headers);
             }
             if let Some(connection) = &ctx.connection {
                 let origin = Origin {
@@ -213,7 +213,7 @@ impl ProxyHttp for Proxy {
                     is_tls: ctx.is_tls,
                     server: &self.gateway.name,
                 };
-                forwarding::set_forwarding_headers(headers, &origin);
+                forwarding_headers::set_forwarding_headers(headers, &origin);
             }
             if let Some(host) = own_host {
                 headers.insert(HOST, host);
@@ -279,7 +279,7 @@ impl ProxyHttp for Proxy {
         {
             ctx.check_response_size(size)?;
         }
-        forwarding::remove_response_hop_by_hop(response);
+        forwarding_headers::remove_response_hop_by_hop(response);
         if let Some(changes) = ctx
             .run
             .as_ref()
@@ -322,7 +322,7 @@ impl ProxyHttp for Proxy {
         _: &mut ProxyContext,
     ) -> Result<()> {
         let version = session.req_header().version;
-        forwarding::adapt_response(response, version);
+        forwarding_headers::adapt_response(response, version);
         if version == Version::HTTP_10 && response::size(response).is_none() {
             session.set_keepalive(None);
         }

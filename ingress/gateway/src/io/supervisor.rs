@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{error, info, warn};
 
-use super::handover::{self, Listener, MAX_FDS, Protocol, READY};
+use super::socket_handover::{self, Listener, MAX_FDS, Protocol, READY};
 
 /// The maximum number of connections that wait to be accepted, per socket.
 const BACKLOG: i32 = 4096;
@@ -230,7 +230,7 @@ fn start(
     command
         .args(&options.arguments)
         .stdin(Stdio::from(OwnedFd::from(theirs)));
-    handover::send(&ours, listeners)?;
+    socket_handover::send(&ours, listeners)?;
     ours.set_nonblocking(true)?;
     let channel = tokio::net::UnixStream::from_std(ours)?;
     // `reap` notices when the process exits.

@@ -14,8 +14,8 @@ use pingora_core::upstreams::peer::{ALPN, HttpPeer};
 use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
-use super::dial::{CONNECT_TIMEOUT, Dialer};
-use crate::core::balance;
+use super::upstream_connections::{CONNECT_TIMEOUT, Dialer};
+use crate::core::load_balancing;
 use crate::core::table::{Scheme, Target};
 use crate::feed::{Backend, Feed};
 
@@ -23,7 +23,7 @@ use crate::feed::{Backend, Feed};
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(1);
 /// The idle timeout for connections to tasks. It is shorter than the tasks' own timeouts (2 s in gunicorn, 5
 /// s in Node and uvicorn). Otherwise a non-idempotent request could be lost on a connection that the task is
-/// just closing; see [`super::dial`].
+/// just closing; see [`super::upstream_connections`].
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The maximum number of streams on one HTTP/2 connection to a task.
 const MAX_STREAMS: usize = 100;
@@ -103,7 +103,7 @@ impl Tasks {
         let sticky_cookie = target
             .sticky
             .as_ref()
-            .and_then(|sticky| balance::cookie(headers, &sticky.name));
+            .and_then(|sticky| load_balancing::cookie(headers, &sticky.name));
         let is_tried = |task: &Arc<Task>| tried.iter().any(|other| Arc::ptr_eq(other, task));
         let task_of = |backend: &Backend| self.by_id.get(&backend.task_id);
         let address = |backend: &Backend| SocketAddr::new(backend.address, target.port);
@@ -122,7 +122,7 @@ impl Tasks {
             (!self.is_cooling_down(task) && !is_tried(task))
                 .then(|| task.open_requests.load(Ordering::Relaxed))
         };
-        let chosen = balance::choose(target.backends.len(), rand::random(), load)?;
+        let chosen = load_balancing::choose(target.backends.len(), rand::random(), load)?;
         // If every task was to be avoided, `choose` may have picked one that is gone or already tried. So
         // take the first usable task from that position on.
         let candidates = target.backends[chosen..].iter().chain(&target.backends[..chosen]);

@@ -25,10 +25,10 @@ use tracing::info;
 
 use super::accept::Server;
 use super::access_log::AccessLog;
-use super::handover::{self, Listener, Protocol, READY};
 pub use super::limits::Timeouts;
 use super::limits::{Limits, memory_limit};
 use super::password_queue::PasswordQueue;
+use super::socket_handover::{self, Listener, Protocol, READY};
 use super::state::Gateway;
 use super::subrequest::SubrequestClient;
 use super::{certificates, feed, tls};
@@ -74,7 +74,7 @@ impl Default for Options {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Handover(#[from] handover::Error),
+    Handover(#[from] socket_handover::Error),
     #[error(transparent)]
     Tls(#[from] certificates::Error),
     #[error("{0} failed")]
@@ -99,7 +99,7 @@ pub async fn run(options: Options) -> Result<(), Error> {
     pingora_timeout::fast_timeout::set_fast_timeout_to_tokio_threshold(Some(Duration::ZERO));
     let mut terminate = signal(SignalKind::terminate()).map_err(failed("waiting for signals"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed("waiting for signals"))?;
-    let (listeners, channel) = handover::receive()?;
+    let (listeners, channel) = socket_handover::receive()?;
     channel
         .set_nonblocking(true)
         .map_err(failed("talking to the supervisor"))?;

@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn marks_are_read_from_the_log_and_nothing_else_is() {
-        let log = "2026-11-24T10:00:00.500000Z  INFO skep_failover::io::socket: peer mark changed node=3 alive=false\n\
+        let log = "2026-11-24T10:00:00.500000Z  INFO skep_failover::io::probe_handle: peer mark changed node=3 alive=false\n\
                    2026-11-24T10:00:01.000000Z  INFO skep_network::reconciler: node marked node=3 alive=false\n\
                    not a line of a log\n";
         let marks = parse_marks(log);

@@ -23,7 +23,7 @@ use skep_host::{say, say_error};
 use skep_model::api::Fallible;
 use skep_orchestrator::gateway::{CERTIFICATE_LABEL, ORDER_LABEL};
 
-use crate::commands::objects::Secret;
+use crate::commands::docker_api_types::Secret;
 use crate::commands::tables::table;
 
 #[derive(Debug, Subcommand)]

@@ -3,12 +3,12 @@
 use serde::Serialize;
 use skep_client::json::list;
 use skep_client::output::Output;
-use skep_gateway::core::problem::Severity;
+use skep_gateway::core::label_problem::Severity;
 use skep_gateway::core::table::Table;
 
 use super::routes::fetch_config;
 use super::service::find_service;
-use crate::commands::objects::Task;
+use crate::commands::docker_api_types::Task;
 use crate::commands::tables::render_table;
 
 #[derive(Default, Serialize)]

@@ -3,7 +3,7 @@
 
 use skep_model::*;
 
-use super::common::{annotations, driver, meta};
+use super::shared_messages::{annotations, driver, meta};
 use crate::core::decrypt;
 use crate::core::protobuf::Message;
 

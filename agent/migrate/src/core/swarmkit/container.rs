@@ -2,7 +2,7 @@
 
 use skep_model::*;
 
-use super::common::driver;
+use super::shared_messages::driver;
 use crate::core::protobuf::Message;
 
 pub fn container(spec: &mut Message) -> ContainerSpec {

@@ -3,7 +3,7 @@
 
 use skep_model::*;
 
-use super::common::{annotations, driver, meta};
+use super::shared_messages::{annotations, driver, meta};
 use crate::core::protobuf::Message;
 
 /// This label marks the ingress network of a swarm that was created before Docker 17.05.

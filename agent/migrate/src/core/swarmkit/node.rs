@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use skep_model::*;
 
-use super::common::{annotations, meta, platform, resources};
+use super::shared_messages::{annotations, meta, platform, resources};
 use crate::core::protobuf::Message;
 
 pub fn node(node: &mut Message) -> Node {

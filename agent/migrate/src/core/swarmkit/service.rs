@@ -3,8 +3,8 @@
 
 use skep_model::*;
 
-use super::common::{annotations, driver, meta, platform, resources};
 use super::container::container;
+use super::shared_messages::{annotations, driver, meta, platform, resources};
 use crate::core::protobuf::{self, Message};
 
 /// The values of `UpdateStatus.UpdateState` in which tasks of two versions may run: updating, paused, rolling

@@ -2,7 +2,7 @@
 
 use skep_model::*;
 
-use super::common::{annotations, meta};
+use super::shared_messages::{annotations, meta};
 use crate::core::protobuf::Message;
 
 #[derive(Clone, Debug, Default)]

@@ -7,7 +7,7 @@ use skep_orchestrator::state::ClusterState;
 
 use crate::core::firewall::{AllowRule, HostRules};
 use crate::core::inventory::HostVolumes;
-use crate::core::notes::{Loss, Notes};
+use crate::core::loss_notes::{Loss, Notes};
 use crate::core::swarmkit::OldSwarm;
 
 /// The inputs of the translation that do not come from the old swarm.

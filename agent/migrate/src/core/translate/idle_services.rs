@@ -3,13 +3,13 @@
 //! is.
 
 use skep_model::*;
-use skep_orchestrator::placement::is_local_volume;
+use skep_orchestrator::placement_labels::is_local_volume;
 use skep_orchestrator::state::{is_job, node_name};
 use skep_orchestrator::template::{TemplateValues, expand};
 
 use super::builder::Builder;
-use crate::core::notes::Loss;
-use crate::core::requirements::{has_variable_source, host_data, is_global, meets_constraints};
+use crate::core::loss_notes::Loss;
+use crate::core::service_requirements::{has_variable_source, host_data, is_global, meets_constraints};
 use crate::core::swarmkit::OldService;
 
 impl Builder<'_> {

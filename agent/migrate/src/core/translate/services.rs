@@ -7,7 +7,7 @@ use skep_orchestrator::secret_config::references;
 use skep_orchestrator::state::networks_of;
 
 use super::builder::{Builder, builtin};
-use crate::core::notes::Loss;
+use crate::core::loss_notes::Loss;
 use crate::core::swarmkit::OldService;
 
 impl Builder<'_> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use skep_model::*;
-use skep_orchestrator::placement::stays_with_data;
+use skep_orchestrator::placement_labels::stays_with_data;
 use skep_orchestrator::state::{
     ClusterState, has_ended, is_job, mode_of, node_name, replicas_of, should_run,
 };
@@ -13,9 +13,9 @@ use skep_orchestrator::{constraint, cron, floating_ip, imported_services};
 
 use super::normalized::{Dependency, NormalizedState};
 use super::scope::Scope;
-use super::skep_only;
-use crate::core::notes::{Loss, Notes};
-use crate::core::requirements::has_host_data;
+use super::skep_only_features;
+use crate::core::loss_notes::{Loss, Notes};
+use crate::core::service_requirements::has_host_data;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::node_named;
 
@@ -39,7 +39,7 @@ impl DesiredState {
     ) -> DesiredState {
         let mut objects = NormalizedState::from_state(skep);
         let is_selected =
-            |spec: &ServiceSpec| scope.has_service(spec) && !skep_only::is_internal_service(spec);
+            |spec: &ServiceSpec| scope.has_service(spec) && !skep_only_features::is_internal_service(spec);
         objects.services.retain(|_, spec| is_selected(spec));
         let used: BTreeSet<Dependency> = objects
             .services
@@ -52,7 +52,8 @@ impl DesiredState {
         });
         objects.payloads.retain(|(kind, name), spec| {
             used.contains(&Dependency::Payload(*kind, name.clone()))
-                || (scope.has_stack_of(&spec.labels) && !skep_only::is_internal_secret_or_config(spec))
+                || (scope.has_stack_of(&spec.labels)
+                    && !skep_only_features::is_internal_secret_or_config(spec))
         });
         let mut desired = DesiredState {
             objects,

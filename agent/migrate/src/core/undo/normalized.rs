@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
-use skep_orchestrator::defaults;
 use skep_orchestrator::secret_config::references;
+use skep_orchestrator::service_defaults;
 use skep_orchestrator::state::{ClusterState, networks_of, uses_ingress};
 
-use crate::core::groups::STACK_LABEL;
+use crate::core::service_groups::STACK_LABEL;
 use crate::core::translate::with_allocated_ports;
 
 /// A placement constraint that no node meets, used to keep a service's tasks from starting. The next
@@ -155,7 +155,7 @@ pub fn is_same_network(desired: &Network, existing: &Network) -> bool {
 /// only if `desired` has one, because an update cannot remove a login.
 pub fn comparable(spec: &ServiceSpec, desired: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
-    defaults::insert(&mut spec);
+    service_defaults::insert(&mut spec);
     spec.endpoint.get_or_insert_default();
     if desired.task.container.registry_auth.is_none() {
         spec.task.container.registry_auth = None;

@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Value, json};
 use skep_model::*;
 
-use crate::core::notes::{Notes, lines};
+use crate::core::loss_notes::{Notes, lines};
 
 /// One change to the Docker swarm. Service specs refer to networks, secrets and configs by name, not by id.
 /// The type has no `Debug`, because the specs contain secrets and registry logins.

@@ -7,8 +7,8 @@ use anyhow::Context;
 use skep_host::say;
 
 use super::migrator::{Migrator, ObservedState, SWARM_TIMEOUT};
+use super::progress_record::Phase;
 use super::protocol::HostRequest;
-use super::record::Phase;
 use crate::engine::retry::retry;
 use crate::engine::verify;
 

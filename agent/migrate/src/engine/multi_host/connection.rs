@@ -13,8 +13,8 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use super::progress_record::Host;
 use super::protocol::{HostRequest, Method, RESPONSE_PREFIX, Swarm, VERSION};
-use super::record::Host;
 use crate::engine::retry::ConnectionLost;
 
 /// The default command for reaching a host. It disconnects from a host that is silent for 20 s.

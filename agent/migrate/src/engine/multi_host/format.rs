@@ -7,13 +7,13 @@ use skep_model::ServiceSpec;
 use skep_orchestrator::state::ClusterState;
 
 use super::migrator::{Migrator, ObservedState};
+use super::progress_record::{Host, Ids, MigrationRecord, Phase};
 use super::protocol::Swarm;
-use super::record::{Host, Ids, MigrationRecord, Phase};
 use crate::core::downtime::{self, Container, Downtime, HostMeasurements};
 use crate::core::forwarded_ports::plan_notes;
-use crate::core::groups::{Group, groups};
-use crate::core::requirements::in_both_swarms;
-use crate::core::serving::not_running;
+use crate::core::service_groups::{Group, groups};
+use crate::core::service_requirements::in_both_swarms;
+use crate::core::serving_swarm::not_running;
 use crate::core::steps::{MigrationState, Step};
 use crate::engine::in_place::saved_swarm_dir;
 use crate::engine::swarm_dir_backup::backup_path;

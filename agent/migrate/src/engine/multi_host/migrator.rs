@@ -21,18 +21,18 @@ use skep_orchestrator::state::{ClusterState, is_job};
 use tokio::time::sleep;
 
 use super::connection::HostConnection;
+use super::progress_record::{Host, Ids, MigrationRecord, Phase};
 use super::protocol::{HostRequest, HostStatus, Method, Swarm};
-use super::record::{Host, Ids, MigrationRecord, Phase};
 use crate::core::firewall::{self, HostRules};
 use crate::core::inventory::{Inventory, is_anonymous};
-use crate::core::serving::{self, Side};
+use crate::core::serving_swarm::{self, Side};
 use crate::core::steps::MigrationState;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{Translation, node_named};
-use crate::engine::common::{SwarmReader, is_in_docker_swarm};
-use crate::engine::holds::service_images;
 use crate::engine::in_place::saved_swarm_dir;
+use crate::engine::prune_holds::service_images;
 use crate::engine::retry::retry;
+use crate::engine::shared_steps::{SwarmReader, is_in_docker_swarm};
 
 /// How long a swarm may take for an election, a join or a change of roles.
 pub const SWARM_TIMEOUT: Duration = Duration::from_secs(120);
@@ -246,7 +246,7 @@ impl Migrator {
         // A finished job counts as migrated, although the old swarm keeps it for an undo.
         let services = &mut docker.backup.state.services;
         services.retain(|id, service| !(is_job(&service.spec) && skep.services.contains_key(id)));
-        for (id, placements) in serving::service_nodes_in_docker(&old) {
+        for (id, placements) in serving_swarm::service_nodes_in_docker(&old) {
             self.record
                 .service_nodes
                 .entry(id)
@@ -318,16 +318,16 @@ impl Migrator {
         let docker = Side {
             state: &observed.docker.backup.state,
             hosts: &observed.hosts_in(Swarm::Docker) - &self.record.switching(),
-            service_nodes: serving::service_nodes_in_docker(&observed.old),
+            service_nodes: serving_swarm::service_nodes_in_docker(&observed.old),
         };
         let skep = Side {
             state: &observed.skep,
             hosts: &observed.hosts_in(Swarm::Skep) - &self.record.switching(),
-            service_nodes: serving::service_nodes_in_skep(&observed.skep),
+            service_nodes: serving_swarm::service_nodes_in_skep(&observed.skep),
         };
         let table = ForwardingTable {
             steered_from: self.record.local_host()?.name.clone(),
-            ..serving::forwarding_table(&addresses, &docker, &skep, &self.record.service_nodes)
+            ..serving_swarm::forwarding_table(&addresses, &docker, &skep, &self.record.service_nodes)
         };
         if self.table.as_ref() == Some(&table) {
             return Ok(());

@@ -16,8 +16,8 @@ use skep_model::{Role, StringEnum};
 use tokio::time::Instant;
 
 use super::migrator::{Migrator, SWARM_TIMEOUT};
+use super::progress_record::Host;
 use super::protocol::{HostRequest, HostStatus, Swarm};
-use super::record::Host;
 use crate::engine::engine_api::EngineApi;
 use crate::engine::retry::retry;
 

@@ -27,14 +27,14 @@ use skep_orchestrator::snapshot;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, stdin, stdout};
 
 use super::protocol::{HostRequest, HostStatus, Method, RESPONSE_PREFIX, Swarm, VERSION};
-use crate::engine::common::{docker_swarm_dir, host_rules, is_in_docker_swarm, start_in_skep};
 use crate::engine::engine_api::EngineApi;
 use crate::engine::in_place::{
     agent_info, rename, saved_swarm_dir, start_docker, start_standalone_containers, stop_docker,
 };
+use crate::engine::shared_steps::{docker_swarm_dir, host_rules, is_in_docker_swarm, start_in_skep};
 use crate::engine::undo::restore_swarm_dir;
 use crate::engine::write_back::skep_state;
-use crate::engine::{downtime, holds, inventory, progress, swarm_dir_backup};
+use crate::engine::{downtime, inventory, progress, prune_holds, swarm_dir_backup};
 
 /// The lock file that is held while the host switches swarms. It is needed because the process of an
 /// interrupted command may still be running.
@@ -75,7 +75,7 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
             ));
         }
         HostRequest::Inventory => return Ok(json!(inventory::read().await?)),
-        HostRequest::Hold(images) => return Ok(json!(holds::acquire(&images).await?)),
+        HostRequest::Hold(images) => return Ok(json!(prune_holds::acquire(&images).await?)),
         HostRequest::Pass { table, own: options } => {
             return Ok(json!(crate::port_forwarding::set(&table, options).await?));
         }
@@ -90,7 +90,7 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
                 STANDARD.encode(snapshot::encode(&skep_state().await?.state))
             ));
         }
-        HostRequest::Release => holds::release().await?,
+        HostRequest::Release => prune_holds::release().await?,
         HostRequest::SaveFiles => {
             swarm_dir_backup::save(swarm_dir, &swarm_dir_backup::backup_path(swarm_dir)).await?
         }

@@ -18,16 +18,16 @@ use skep_orchestrator::{awaited_nodes, snapshot};
 use tokio::time::sleep;
 
 use super::migrator::{Migrator, ObservedState, REQUEST_DRAIN_DELAY, SWARM_TIMEOUT, TASK_TIMEOUT};
+use super::progress_record::{Host, Ids, MigrationRecord, Phase};
 use super::protocol::{HostRequest, HostStatus, Swarm};
-use super::record::{Host, Ids, MigrationRecord, Phase};
 use crate::core::import::{ImportScope, copy_services, import, name_collisions, without_services};
-use crate::core::requirements::in_both_swarms;
-use crate::core::serving::not_running;
+use crate::core::service_requirements::in_both_swarms;
+use crate::core::serving_swarm::not_running;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::node_named;
+use crate::engine::encrypted_state::SealedState;
 use crate::engine::engine_api::EngineApi;
 use crate::engine::retry::retry;
-use crate::engine::sealed_state::SealedState;
 
 impl Migrator {
     /// Starts the services in Skep, and removes them from Docker Swarm once they run. If a user changes one

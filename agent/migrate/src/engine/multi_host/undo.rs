@@ -18,18 +18,18 @@ use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
+use super::progress_record::{Host, Ids, MigrationRecord, Phase};
 use super::protocol::{HostRequest, Method, Swarm};
-use super::record::{Host, Ids, MigrationRecord, Phase};
 use crate::core::import::copy_services;
-use crate::core::serving::not_running_after_undo;
+use crate::core::serving_swarm::not_running_after_undo;
 use crate::core::swarmkit::{OldSwarm, OldTask};
 use crate::core::translate::node_named;
 use crate::core::undo::{Difference, Scope, Services, compare};
-use crate::engine::common::ConsentOptions;
+use crate::engine::encrypted_state::SealedState;
 use crate::engine::engine_api::EngineApi;
-use crate::engine::holds::NOT_ALL_RUNNING;
+use crate::engine::prune_holds::NOT_ALL_RUNNING;
 use crate::engine::retry::retry;
-use crate::engine::sealed_state::SealedState;
+use crate::engine::shared_steps::ConsentOptions;
 use crate::engine::write_back;
 
 type Names = BTreeSet<String>;

@@ -1,6 +1,6 @@
 //! Schedules the announcements that a node sends after it takes over a floating IP. Also encodes ARP packets
 //! (RFC 826), including the request that tests a router, and neighbour advertisements (RFC 4861).
-//! `floating_ip/io/probe_sink.rs` and `floating_ip/io/router_check.rs` send the packets.
+//! `floating_ip/io/failover_actions.rs` and `floating_ip/io/router_check.rs` send the packets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;

@@ -30,7 +30,7 @@ pub struct Sources {
     pub lease_statuses: watch::Receiver<Arc<BTreeMap<u32, LeaseStatus>>>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
-    /// Error messages from `probe_sink.rs`, which this task logs.
+    /// Error messages from `failover_actions.rs`, which this task logs.
     pub errors: mpsc::Receiver<String>,
 }
 

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_ebpf_loader::{DatapathError, ForeignPackets};
 use skep_failover::DEFAULT_PORT;
 use skep_host::error_format::chain;

@@ -1,6 +1,6 @@
 //! Reconciles floating IPs with the cloud provider. The active node of an address queries where the provider
 //! routes it, assigns it if needed, verifies the result, and retries with backoff. This file sets the
-//! intervals. `hook.rs` makes the calls.
+//! intervals. `provider_hook.rs` makes the calls.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use skep_common::backoff::Backoff;
 use skep_common::chain;
-use skep_common::publish::publish;
+use skep_common::watch_channel::publish;
 use skep_model::{ProviderState, ProviderStatus};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::floating_ip::io::hook::{HookError, Location, Provider};
+use crate::floating_ip::io::provider_hook::{HookError, Location, Provider};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// The delays, in seconds, between the checks that an address has moved after the provider accepted the

@@ -1,6 +1,6 @@
 //! Regularly checks whether the router behind an interface responds. When the nodes of a two-node swarm lose
-//! contact, this check shows each node whether its own link has failed. `probe_sink.rs` sets how long the
-//! router may be silent.
+//! contact, this check shows each node whether its own link has failed. `failover_actions.rs` sets how long
+//! the router may be silent.
 //!
 //! The check runs continuously while an address depends on it. Starting it only after contact is lost would
 //! delay the takeover.

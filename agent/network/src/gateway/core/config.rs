@@ -9,7 +9,7 @@ use skep_gateway::feed::{Backend, Certificate, Challenge, ExposedService, Feed, 
 use skep_model::{Assignments, HostNetworkBackends, HostResolution, v4, v6};
 use skep_orchestrator::gateway::no_network_error;
 
-use crate::core::records::ConnectedEndpoint;
+use crate::core::driver_records::ConnectedEndpoint;
 
 /// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `assignments`,
 /// unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.

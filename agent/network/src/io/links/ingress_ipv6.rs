@@ -9,7 +9,7 @@ use skep_orchestrator::network::ingress_ipv6::{GATEWAY, SUBNET, derive};
 
 use super::{LinkError, Links, netlink_error};
 use crate::core::constants::MIN_MTU_V6;
-use crate::core::records::{ConnectedEndpoint, mac};
+use crate::core::driver_records::{ConnectedEndpoint, mac};
 use crate::io::{namespace, sysctl};
 
 /// A high metric, so that any other default route of the container takes precedence, such as that of a VPN

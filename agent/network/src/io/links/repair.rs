@@ -15,8 +15,8 @@ use skep_ebpf_loader::{GATEWAY_MAC, PLACEHOLDERS, PLACEHOLDERS_PREFIX};
 
 use super::{LinkError, Links, netlink_error, set_node_sysctls};
 use crate::core::constants::MESH_ADDRESS;
+use crate::core::driver_records::{ConnectedEndpoint, mac};
 use crate::core::links::{ENDPOINT_GROUP, Route, Snapshot};
-use crate::core::records::{ConnectedEndpoint, mac};
 use crate::io::sysctl;
 
 /// The placeholder addresses to which the node's own connections to published ports are redirected.

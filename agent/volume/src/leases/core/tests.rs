@@ -14,7 +14,7 @@ use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::volume::replication::{assignments, failover, labels, plan};
 use skep_sim::SeededRng;
 
-use super::client::{LeaseClient, Verdict};
+use super::lease_holder::{LeaseClient, Verdict};
 use super::message::Message;
 use super::witness::Witness;
 

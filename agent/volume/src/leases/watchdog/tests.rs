@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::leases::config::LeaseConfig;
 use crate::leases::core::witness::Witness;
-use crate::timeline::Timeline;
+use crate::test_timeline::Timeline;
 
 /// The witness is unreachable from second 10 to second 100. Docker hangs from second 10 on.
 struct Scripted {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{Dispatcher, heartbeat_period};
-use crate::leader::progress::release;
+use crate::leader::task_release::release;
 use crate::rpc::wire::ManagerMessage;
 
 /// The delay before the next round, if a node is still waiting for its assignments.
@@ -59,7 +59,7 @@ struct SentAssignments {
 struct Subscriber {
     node_id: String,
     session: u64,
-    /// See [`crate::leader::progress::Progress::applied_index`].
+    /// See [`crate::leader::task_release::Progress::applied_index`].
     applied_index: u64,
     /// False if the session's message queue is full.
     has_capacity: bool,
@@ -164,7 +164,7 @@ impl Feed {
     }
 
     /// Allows the stop of each task that all nodes have removed from their network tables (see
-    /// `progress.rs`). Returns whether anything has changed.
+    /// `leader/task_release.rs`). Returns whether anything has changed.
     fn release(&mut self, applied_indexes: impl Iterator<Item = u64>) -> bool {
         let withdrawn = self.catalog.withdrawn().iter().map(|(id, at)| (id.clone(), *at));
         let has_changed = release(&mut self.released, withdrawn, applied_indexes);

@@ -14,7 +14,7 @@ use skep_common::FileError;
 use super::sizes::Sizes;
 use crate::raft::halt::{Halt, write_error_reason};
 use crate::raft::record::*;
-use crate::raft::seal::{SealError, Sealer};
+use crate::raft::store_encryption::{SealError, Sealer};
 use crate::raft::types::*;
 
 /// Advice for users when any part of the store is missing or damaged.

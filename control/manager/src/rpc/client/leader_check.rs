@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
 
 use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Kind, call_with_timeout};
-use crate::rpc::gate::LastRead;
+use crate::rpc::connection_gate::LastRead;
 use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
 /// How long the leader may be silent before the node asks the other managers about it. A healthy manager

@@ -1,6 +1,6 @@
 //! Limits connections to the managers' port whose caller has not shown a node certificate yet. There is a
-//! limit per address and a total limit. `common/src/limiter/core/table.rs` chooses which connection to close.
-//! `join_limiter.rs` limits how fast nodes can join.
+//! limit per address and a total limit. `common/src/limiter/core/eviction.rs` chooses which connection to
+//! close. `join_limiter.rs` limits how fast nodes can join.
 //!
 //! A new connection is always accepted, and an old one is closed if necessary. A node needs its slot only
 //! during the handshake, so idle connections cannot lock the node out. The addresses of the swarm's nodes

@@ -11,7 +11,7 @@ use skep_orchestrator::state::ClusterState;
 use super::versions::started;
 use super::*;
 use crate::raft::record::{BodyRecord, SnapshotRecord};
-use crate::raft::seal::Sealer;
+use crate::raft::store_encryption::Sealer;
 
 /// A manager that does not run.
 pub(super) struct Stopped {

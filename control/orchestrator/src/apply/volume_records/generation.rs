@@ -10,7 +10,7 @@ use crate::apply::context::ApplyContext;
 use crate::root_ca::digest;
 use crate::state::ClusterState;
 use crate::volume::moves::VolumeUsers;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup;
 
 /// The max number of slots in a volume's `users`. A job may have many more slots. The remaining slots stay on
@@ -48,14 +48,14 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &
 /// needed one, or if a label was added later.
 pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &str, names: &[String]) {
     for name in names {
-        if local::record(state, node_id, name).is_some() {
+        if local_volumes::record(state, node_id, name).is_some() {
             continue;
         }
         let mut tasks = VolumeUsers::on_node(state, node_id).tasks();
-        tasks.retain(|task| local::task_volumes(state, task).contains(name));
+        tasks.retain(|task| local_volumes::task_volumes(state, task).contains(name));
         let has_run = tasks
             .iter()
-            .any(|task| task.ran_at != 0 && local::node_with_data(task) == node_id);
+            .any(|task| task.ran_at != 0 && local_volumes::node_with_data(task) == node_id);
         let follows = |task: &&Task| {
             let mut mounts = lookup::mounts(state, task).into_iter();
             mounts.any(|mount| mount.follows_slot && mount.name == *name)
@@ -63,7 +63,11 @@ pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &str,
                     .iter()
                     .all(|other| other.name != *name)
         };
-        let users: Vec<String> = tasks.into_iter().filter(follows).map(local::user_of).collect();
+        let users: Vec<String> = tasks
+            .into_iter()
+            .filter(follows)
+            .map(local_volumes::user_of)
+            .collect();
         let id = create(state, at, node_id, name);
         update(state, &id, |record| record.is_established = has_run);
         users.iter().for_each(|user| add_user(state, &id, user));
@@ -93,7 +97,7 @@ pub fn add_user(state: &mut ClusterState, id: &str, user: &str) {
 
 /// Records that the slot `user` no longer uses any volume called `name`.
 pub fn remove_user(state: &mut ClusterState, name: &str, user: &str) {
-    let existing = local::used_by(state, user).filter(|record| record.name == name);
+    let existing = local_volumes::used_by(state, user).filter(|record| record.name == name);
     for id in existing.map(|record| record.id.clone()).collect::<Vec<_>>() {
         update(state, &id, |record| {
             record.users.retain(|existing| existing != user)
@@ -148,7 +152,7 @@ pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &
         return;
     };
     let mut record = VolumeRecord::clone(stored);
-    if let Some(other) = local::record(state, node_id, &record.name).map(|other| other.id.clone()) {
+    if let Some(other) = local_volumes::record(state, node_id, &record.name).map(|other| other.id.clone()) {
         update(state, &other, |other| {
             other.node_id.clear();
             other.lost_at = at.now;
@@ -186,12 +190,12 @@ pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, no
 fn update_task_volume_nodes(state: &mut ClusterState, at: ApplyContext, record: &VolumeRecord) {
     let name = std::slice::from_ref(&record.name);
     let tasks = record.users.iter().flat_map(|user| lookup::tasks_of(state, user));
-    let is_stale = |task: &&Task| match local::node_with_data(task) {
+    let is_stale = |task: &&Task| match local_volumes::node_with_data(task) {
         // For a live task, `node_id` already says where its data is.
-        _ if local::is_live(task) && task.node_id == record.node_id && !task.is_data_moved => false,
+        _ if local_volumes::is_live(task) && task.node_id == record.node_id && !task.is_data_moved => false,
         node_id => *node_id != record.node_id && !task.is_data_elsewhere,
     };
-    let stale = tasks.filter(|task| is_stale(task) && local::uses(state, task, name));
+    let stale = tasks.filter(|task| is_stale(task) && local_volumes::uses(state, task, name));
     for id in stale.map(|task| task.id.clone()).collect::<Vec<_>>() {
         if let Some(mut task) = state.tasks.edit(&id) {
             task.volume_node.clone_from(&record.node_id);

@@ -12,7 +12,7 @@ use super::reports::request_scans;
 use crate::apply::context::{ApplyContext, ApplyResult};
 use crate::errors::{failed_precondition, invalid, not_found};
 use crate::state::ClusterState;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::decision::is_unavailable;
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup;
@@ -60,7 +60,8 @@ fn choose_node(
         return Err(not_found("node", node_id));
     }
     for record in &group.volumes {
-        let other = local::record(before, node_id, &record.name).filter(|other| other.id != record.id);
+        let other =
+            local_volumes::record(before, node_id, &record.name).filter(|other| other.id != record.id);
         if other.is_some_and(|other| lookup::live_tasks(before, other).next().is_some()) {
             let node = before.name_of_node(node_id);
             return Err(failed_precondition(format!(
@@ -175,7 +176,7 @@ pub fn import(state: &mut ClusterState, at: ApplyContext, c: &ImportVolumes) -> 
 }
 
 pub fn forget(state: &mut ClusterState, c: &ForgetVolume) -> ApplyResult {
-    let records = local::named(state, &c.volume);
+    let records = local_volumes::named(state, &c.volume);
     let chosen = records.filter(|record| c.node_id.is_empty() || record.node_id == c.node_id);
     for id in chosen.map(|record| record.id.clone()).collect::<Vec<_>>() {
         state.volumes.remove(&id);

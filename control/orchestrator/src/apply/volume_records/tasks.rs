@@ -8,7 +8,7 @@ use super::generation::{
 };
 use crate::apply::context::ApplyContext;
 use crate::state::{By, ClusterState};
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::decision::{Decision, decide};
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup;
@@ -18,7 +18,7 @@ pub fn on_created(state: &mut ClusterState, task: &mut Task) {
     if task.preassigned || state.volumes.is_empty() {
         return;
     }
-    let user = local::user_of(task);
+    let user = local_volumes::user_of(task);
     if task.volume_node.is_empty() {
         let slot_records = lookup::slot_volumes(state, task).into_iter();
         let released = slot_records.filter(|record| may_leave_behind(state, task, record));
@@ -43,7 +43,7 @@ fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) ->
     let is_available = state.nodes.get(&record.node_id).is_some_and(|node| {
         node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
     });
-    let is_replica = task.slot > 1 && !local::exclusive_volumes(state, task).contains(&record.name);
+    let is_replica = task.slot > 1 && !local_volumes::exclusive_volumes(state, task).contains(&record.name);
     record.previous_nodes.is_empty()
         && !lookup::is_protected(state, record)
         && (!lookup::allows(state, task, &record.node_id) || is_replica && !is_available)
@@ -69,14 +69,14 @@ pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &str) {
         relocate_to_task(state, at, &record.id, &task);
     }
     for mount in mounts {
-        let id = match local::record(state, &task.node_id, &mount.name) {
+        let id = match local_volumes::record(state, &task.node_id, &mount.name) {
             Some(record) => record.id.clone(),
             None if mount.needs_record => create_for_node(state, at, &task.node_id, &mount.name),
             None => continue,
         };
         match mount.follows_slot {
-            true => add_user(state, &id, &local::user_of(&task)),
-            false => remove_user(state, &mount.name, &local::user_of(&task)),
+            true => add_user(state, &id, &local_volumes::user_of(&task)),
+            false => remove_user(state, &mount.name, &local_volumes::user_of(&task)),
         }
     }
     if task.volume_node.is_empty()
@@ -104,7 +104,7 @@ fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &str, na
                 .iter()
                 .all(|other| other.name != name)
     });
-    let users: Vec<String> = readers.map(|task| local::user_of(task)).collect();
+    let users: Vec<String> = readers.map(|task| local_volumes::user_of(task)).collect();
     let id = create(state, at, node_id, name);
     users.iter().for_each(|user| add_user(state, &id, user));
     id
@@ -126,7 +126,7 @@ fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &str, task: 
         };
         users.retain(|user| !is_sibling(user));
     }
-    match local::record(state, &task.node_id, &record.name).map(|other| other.id.clone()) {
+    match local_volumes::record(state, &task.node_id, &record.name).map(|other| other.id.clone()) {
         Some(other) if !has_backup => {
             state.volumes.remove(id);
             users.iter().for_each(|user| add_user(state, &other, user));
@@ -175,7 +175,7 @@ pub fn on_running(state: &mut ClusterState, at: ApplyContext, task: &Task) {
                 && record.source() == VolumeSource::Adopt
                 && record.state() != VolumeState::External
         };
-        let record = local::record(state, &task.node_id, &mount.name);
+        let record = local_volumes::record(state, &task.node_id, &mount.name);
         match record.filter(is_new).map(|record| record.id.clone()) {
             Some(id) if task.is_data_elsewhere => {
                 update(state, &id, |record| record.set_state(VolumeState::External));

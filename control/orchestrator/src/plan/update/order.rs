@@ -2,14 +2,14 @@
 
 use skep_model::*;
 
-use crate::failures::FailureTracker;
+use crate::failure_tracker::FailureTracker;
 use crate::plan::restart;
 use crate::plan::round::Round;
 use crate::plan::slot::{new_task, serves};
 use crate::scheduler::filter::TaskFilters;
 use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 /// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is
 /// serving, or if the new task would wait forever for the old task's resources.
@@ -38,7 +38,7 @@ fn fits_beside(state: &ClusterState, service: &Service, old: &Task) -> bool {
         ports: service.ports.clone(),
         ..old.clone()
     };
-    if old.preassigned || !local::is_tied(state, service, &new) {
+    if old.preassigned || !local_volumes::is_tied(state, service, &new) {
         return true;
     }
     let tracker = FailureTracker::default();

@@ -12,7 +12,7 @@ use crate::state::node_name;
 use crate::volume::backups::policy::Policy;
 use crate::volume::data_choice::{self, Choice};
 use crate::volume::replication::{failover, policy};
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
 
 const SERVICES: [(&str, &[&str]); 3] = [("db", &["a", "b"]), ("dump", &["b"]), ("app", &["c"])];
@@ -139,7 +139,7 @@ impl Model {
                 }
             }),
             Event::Move(name, to) => {
-                let from = local::only_node(&self.world.state, name).map(|node| node.id.clone());
+                let from = local_volumes::only_node(&self.world.state, name).map(|node| node.id.clone());
                 let to = Some(self.hosts[to].node_id.clone()).filter(|_| self.is_member(to));
                 from.zip(to).inspect(|(from, to)| self.start_move(name, from, to));
             }
@@ -230,7 +230,7 @@ impl Model {
     fn replace_colliding_volumes(&mut self, node_id: &str, names: &[String]) {
         for record in names
             .iter()
-            .filter_map(|name| local::record(&self.world.state, node_id, name))
+            .filter_map(|name| local_volumes::record(&self.world.state, node_id, name))
         {
             self.oracle.give_up(&record.users, &record.name);
         }
@@ -239,7 +239,7 @@ impl Model {
     /// A person has chosen these contents for the node's volumes.
     pub fn accept(&mut self, node_id: &str, contents: Contents) {
         for (name, data) in contents {
-            let users = match local::record(&self.world.state, node_id, &name) {
+            let users = match local_volumes::record(&self.world.state, node_id, &name) {
                 Some(record) => record.users.clone(),
                 None => SERVICES.map(|(service, _)| format!("{service}.1")).to_vec(),
             };
@@ -263,7 +263,7 @@ impl Model {
                 ..VolumeJob::default()
             };
             if kind == VolumeJobKind::Restore {
-                let record = local::record(&state, &node_id, &job.volumes[0]);
+                let record = local_volumes::record(&state, &node_id, &job.volumes[0]);
                 let mut snapshots = self.repository.iter();
                 let Some(snapshot) =
                     snapshots.find(|one| record.is_some_and(|record| one.volume_ids.contains(&record.id)))
@@ -399,7 +399,7 @@ impl Model {
     /// member that is on has its newest data.
     fn forget_unknown_data(&mut self) {
         let is_known = |user: &str, name: &str, lineage: u64| {
-            let record = local::used_by(&self.world.state, user).find(|record| record.name == name);
+            let record = local_volumes::used_by(&self.world.state, user).find(|record| record.name == name);
             let members = (0..HOSTS).filter(|host| !self.hosts[*host].is_off && self.is_member(*host));
             members
                 .filter_map(|host| self.hosts[host].disk.get(name))
@@ -508,7 +508,7 @@ impl Model {
             let on_node = self
                 .host_of(&chosen.node_id)
                 .and_then(|host| self.hosts[host].data(name));
-            let other = local::record(&state, &chosen.node_id, name).filter(|other| other.id != *id);
+            let other = local_volumes::record(&state, &chosen.node_id, name).filter(|other| other.id != *id);
             other.inspect(|other| self.oracle.give_up(&other.users, name));
             match contents.get(name).copied().flatten().or(on_node) {
                 Some(data) => self.oracle.accept(users, name, Some(data)),

@@ -8,7 +8,7 @@ use skep_model::*;
 use super::Model;
 use super::oracle::Data;
 use crate::assign::assign;
-use crate::volume_data::records::node::{self, DiskState, Step};
+use crate::volume_data::records::disk_state::{self, DiskState, Step};
 
 /// The data of some volumes at one point in time, by name.
 pub type Contents = BTreeMap<String, Option<Data>>;
@@ -72,7 +72,7 @@ impl Host {
     /// The data for a backup, a copy or a move. `None` if a volume does not have its valid data.
     fn read(&mut self, items: &Assignments, names: &[String]) -> Option<Contents> {
         for item in names.iter().filter_map(|name| items.volumes.get(name)) {
-            match node::step(item, &self.on_disk(&item.expected.name)) {
+            match disk_state::step(item, &self.on_disk(&item.expected.name)) {
                 Step::Use => {}
                 Step::Mark => self.mark(item.expected.clone()),
                 _ => return None,
@@ -178,7 +178,7 @@ impl Model {
         let Some(item) = items.volumes.get(name) else {
             return true;
         };
-        let step = node::step(item, &host.on_disk(name));
+        let step = disk_state::step(item, &host.on_disk(name));
         let data = match step {
             Step::Use | Step::Create => return true,
             Step::Wait(_) => return false,
@@ -378,11 +378,12 @@ impl Model {
         };
         let mut is_recorded = report.scan == 0;
         for (name, item) in &items.volumes {
-            if item.source() == VolumeSource::Existing && node::step(item, &host.on_disk(name)) == Step::Mark
+            if item.source() == VolumeSource::Existing
+                && disk_state::step(item, &host.on_disk(name)) == Step::Mark
             {
                 host.mark(item.expected.clone());
             }
-            let state = node::state(item, &host.on_disk(name));
+            let state = disk_state::state(item, &host.on_disk(name));
             is_recorded &= state == item.state();
             report.statuses.push(VolumeStatus {
                 id: item.expected.id.clone(),

@@ -4,7 +4,7 @@ use skep_model::*;
 
 use crate::state::*;
 use crate::volume_data::records::lookup;
-use crate::volume_data::{backup_labels, local};
+use crate::volume_data::{backup_labels, local_volumes};
 
 pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
     let mut assignments = Assignments::default();
@@ -57,7 +57,7 @@ fn job_assignment(state: &ClusterState, job: &VolumeJob) -> VolumeJobAssignment 
         },
         node_name: state.name_of_node(&job.node_id).to_string(),
         may_swap: job.phase() == VolumeJobPhase::Swapping
-            && local::live_users(state, &job.node_id, &job.volumes)
+            && local_volumes::live_users(state, &job.node_id, &job.volumes)
                 .next()
                 .is_none(),
         ..VolumeJobAssignment::default()
@@ -69,7 +69,7 @@ fn job_assignment(state: &ClusterState, job: &VolumeJob) -> VolumeJobAssignment 
     if job.kind() != VolumeJobKind::Backup {
         return assignment;
     }
-    let users = local::live_users(state, &job.node_id, &job.volumes);
+    let users = local_volumes::live_users(state, &job.node_id, &job.volumes);
     for service in users.filter_map(|task| state.services.get(&task.service_id)) {
         assignment.max_pause = assignment.max_pause.max(backup_labels::max_pause(&service.spec));
         match backup_labels::get(&service.spec, backup_labels::PRE_BACKUP_COMMAND) {

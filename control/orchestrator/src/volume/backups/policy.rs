@@ -8,7 +8,7 @@ use skep_model::*;
 use crate::state::ClusterState;
 use crate::volume::moves::VolumeUsers;
 use crate::volume_data::backup_labels::{self, exclusion};
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 /// A group of volumes on one node that are backed up at the same point in time. Volumes are grouped if one
 /// task writes to several of them.
@@ -36,7 +36,7 @@ impl<'a> Policy<'a> {
             let Some(service) = state.services.get(&task.service_id) else {
                 continue;
             };
-            let written = local::written_by(state, task);
+            let written = local_volumes::written_by(state, task);
             let reason = exclusion(service, task);
             if reason.is_none() {
                 writers.push((&**service, task, written.clone()));
@@ -45,7 +45,7 @@ impl<'a> Policy<'a> {
             if backup_labels::is_excluded_cluster(&service.spec) {
                 cluster_volumes.extend(written.iter().map(|volume| (volume.clone(), reason.clone())));
             }
-            let all = local::task_volumes(state, task).into_iter();
+            let all = local_volumes::task_volumes(state, task).into_iter();
             policy.excluded.extend(all.map(|volume| (volume, reason.clone())));
         }
         for (service, task, mut volumes) in writers {

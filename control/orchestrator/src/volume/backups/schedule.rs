@@ -8,7 +8,7 @@ use crate::cron::TIMEZONE_LABEL;
 use crate::cron_schedule::Schedule;
 use crate::state::ClusterState;
 use crate::volume_data::records::assignments::blocked_reason;
-use crate::volume_data::{backup_labels, local};
+use crate::volume_data::{backup_labels, local_volumes};
 
 /// The delay before a failed backup is retried.
 pub const RETRY_DELAY: Nanos = 15 * 60 * SECOND;
@@ -42,7 +42,7 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
             let volumes = Vec::from_iter(group.volumes.iter().cloned());
             let mut records = volumes
                 .iter()
-                .filter_map(|name| local::record(state, &node.id, name));
+                .filter_map(|name| local_volumes::record(state, &node.id, name));
             let is_backing_off = records
                 .any(|record| record.backup_failed_at != 0 && now < record.backup_failed_at + RETRY_DELAY);
             let is_due = due_at(state, &node.id, &group).is_some_and(|due| due <= now);
@@ -108,7 +108,7 @@ fn cancel_if_overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> O
 pub fn invalid_data_reason(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
     let mut records = names
         .iter()
-        .filter_map(|name| local::record(state, node_id, name));
+        .filter_map(|name| local_volumes::record(state, node_id, name));
     records.find_map(|record| {
         let is_pending = !record.has_data() && record.source() != VolumeSource::Adopt;
         let is_missing = record.state().is_unavailable() && record.backup.is_some();
@@ -132,7 +132,7 @@ pub fn busy_reason(state: &ClusterState, node_id: &str, volumes: &[String]) -> O
         .flat_map(|volume_move| &volume_move.volumes)
         .find(|volume| volumes.contains(volume));
     let moving = moving.map(|volume| format!("{volume} is being moved: see 'skep volume moves'"));
-    moving.or_else(|| local::describe_active_job(state, node_id, volumes))
+    moving.or_else(|| local_volumes::describe_active_job(state, node_id, volumes))
 }
 
 /// Returns the schedules of the group's services. Empty if backups are only made manually.
@@ -159,7 +159,7 @@ pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> 
     let records = group
         .volumes
         .iter()
-        .map(|name| local::record(state, node_id, name));
+        .map(|name| local_volumes::record(state, node_id, name));
     let local = records.filter(|record| record.is_none_or(|record| record.state() != VolumeState::External));
     let is_current = |record: &&VolumeRecord| {
         let backup = record.backup.as_ref();
@@ -171,7 +171,7 @@ pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> 
             let with_data = group
                 .writers
                 .iter()
-                .filter(|(_, task)| local::node_with_data(task) == node_id);
+                .filter(|(_, task)| local_volumes::node_with_data(task) == node_id);
             let first = with_data.map(|(_, task)| task.meta.created_at).min()?;
             (!schedules.is_empty()).then(|| first.max(repository.since))
         }

@@ -6,7 +6,7 @@ use skep_model::*;
 
 use crate::state::{By, ClusterState, node_name};
 use crate::volume::moves::VolumeUsers;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::{candidates, lookup};
 
@@ -33,7 +33,7 @@ pub fn has_source(state: &ClusterState, node_id: &str, names: &[String]) -> bool
     let is_broken = |node: &Node| node.state() == NodeState::Unknown && !node.message.is_empty();
     let mut records = names
         .iter()
-        .filter_map(|name| local::record(state, node_id, name));
+        .filter_map(|name| local_volumes::record(state, node_id, name));
     state.may_run(node_id)
         && !state.nodes.get(node_id).is_some_and(|node| is_broken(node))
         && !records.any(|record| record.state().is_unavailable())
@@ -52,7 +52,7 @@ fn needed_standbys<'a>(
         let mut records = replication
             .volumes
             .iter()
-            .filter_map(|name| local::record(state, node_id, name));
+            .filter_map(|name| local_volumes::record(state, node_id, name));
         replication.from == node_id && records.any(|record| lookup::newest_standby(state, record).is_some())
     })
 }

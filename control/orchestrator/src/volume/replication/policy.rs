@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use skep_model::*;
 
 use super::labels;
-use crate::placement::AFFINITY_LABEL;
+use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::ClusterState;
 use crate::volume::moves::{MoveGroup, VolumeUsers};
 use crate::volume_data::backup_labels::{OFF, get, is_cluster};
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 /// A group of volumes on one node that are replicated together. Volumes are grouped if one task mounts
 /// several of them.
@@ -55,8 +55,8 @@ pub fn all_groups(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
         .tasks
         .values()
         .filter(|task| !task.spec.container.mounts.is_empty());
-    let tasks = tasks.filter(|task| !local::task_volumes(state, task).is_empty());
-    let nodes: BTreeSet<&String> = tasks.map(|task| local::node_with_data(task)).collect();
+    let tasks = tasks.filter(|task| !local_volumes::task_volumes(state, task).is_empty());
+    let nodes: BTreeSet<&String> = tasks.map(|task| local_volumes::node_with_data(task)).collect();
     let nodes = nodes.into_iter().filter(|id| state.nodes.contains_key(*id));
     nodes.flat_map(|id| groups_on_node(state, id)).collect()
 }
@@ -181,7 +181,7 @@ fn failed_precondition(
     linked: &MoveGroup,
     users: &[(&Service, &Task)],
 ) -> Option<String> {
-    let writes = |task: &Task| !local::written_by(state, task).is_empty();
+    let writes = |task: &Task| !local_volumes::written_by(state, task).is_empty();
     let user_reason = |(service, task): &(&Service, &Task)| {
         let name = &service.spec.name;
         if is_cluster(&service.spec) && !labels::is_enabled(&service.spec) {
@@ -191,7 +191,7 @@ fn failed_precondition(
         } else if task.is_data_elsewhere {
             Some("its data is not on the node".to_string())
         } else {
-            let is_untied = writes(task) && !local::is_tied(state, service, task);
+            let is_untied = writes(task) && !local_volumes::is_tied(state, service, task);
             is_untied.then(|| {
                 format!("service {name} does not stay with its data: give it the label {AFFINITY_LABEL}=true")
             })
@@ -199,7 +199,7 @@ fn failed_precondition(
     };
     let has_run = users
         .iter()
-        .any(|(_, task)| writes(task) && local::node_with_data(task) == node_id);
+        .any(|(_, task)| writes(task) && local_volumes::node_with_data(task) == node_id);
     let unused = || (!has_run).then(|| "no task has written to it".to_string());
     linked
         .failed_precondition()

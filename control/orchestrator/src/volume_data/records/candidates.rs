@@ -8,7 +8,7 @@ use super::group::VolumeGroup;
 use super::lookup;
 use crate::duration::format_age;
 use crate::state::ClusterState;
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 /// A version of the volume's data that a user can pick with `skep volume choose`.
 pub struct Candidate {
@@ -85,7 +85,7 @@ pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
 
 /// Returns how commands refer to the volume: by its name if that is unique, and otherwise by its id.
 pub fn reference<'a>(state: &ClusterState, record: &'a VolumeRecord) -> &'a str {
-    match local::named(state, &record.name).nth(1) {
+    match local_volumes::named(state, &record.name).nth(1) {
         Some(_) => &record.id,
         None => &record.name,
     }

@@ -6,7 +6,7 @@ use skep_model::*;
 use super::lookup;
 use crate::state::{ClusterState, should_run};
 use crate::volume_data::backup_labels::{exclusion, is_excluded_cluster};
-use crate::volume_data::local;
+use crate::volume_data::local_volumes;
 
 pub struct VolumeGroup<'a> {
     pub state: &'a ClusterState,
@@ -79,7 +79,7 @@ impl<'a> VolumeGroup<'a> {
     /// clustered software.
     pub fn uses_backups(&self, record: &VolumeRecord) -> bool {
         let writers: Vec<(&Service, &Task)> = (self.tasks.iter())
-            .filter(|task| local::written_by(self.state, task).contains(&record.name))
+            .filter(|task| local_volumes::written_by(self.state, task).contains(&record.name))
             .filter_map(|task| Some((&**self.state.services.get(&task.service_id)?, task)))
             .collect();
         let is_saved = writers

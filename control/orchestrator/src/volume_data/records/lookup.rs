@@ -4,8 +4,8 @@ use skep_model::*;
 
 use crate::state::*;
 use crate::volume_data::backup_labels::exclusion;
-use crate::volume_data::local;
-use crate::{constraint, imported_services, placement};
+use crate::volume_data::local_volumes;
+use crate::{constraint, imported_services, placement_labels};
 
 /// A host may rejoin up to this long before its old node is marked down, and still count as the same host.
 const REJOIN_TOLERANCE: Nanos = 60 * SECOND;
@@ -29,18 +29,18 @@ pub fn mounts(state: &ClusterState, task: &Task) -> Vec<LocalMount> {
     if task.spec.container.mounts.is_empty() {
         return Vec::new();
     }
-    let stays = placement::stays_with_data(service);
+    let stays = placement_labels::stays_with_data(service);
     let is_persistent = stays || exclusion(service, task).is_none();
-    let written = local::written_by(state, task);
-    let named = local::local_mounts(task)
-        .filter(|mount| !local::is_named_after_task(mount))
+    let written = local_volumes::written_by(state, task);
+    let named = local_volumes::local_mounts(task)
+        .filter(|mount| !local_volumes::is_named_after_task(mount))
         .map(|mount| {
             (
-                local::expanded(state, task, &mount.source),
-                local::has_variable_name(mount),
+                local_volumes::expanded(state, task, &mount.source),
+                local_volumes::has_variable_name(mount),
             )
         });
-    let dirs = local::labelled_dirs(state, task).map(|dir| (dir.to_string(), false));
+    let dirs = local_volumes::labelled_dirs(state, task).map(|dir| (dir.to_string(), false));
     let mount = |(name, varies): (String, bool)| LocalMount {
         follows_slot: stays && !task.preassigned && !varies,
         needs_record: is_persistent && written.contains(&name),
@@ -60,7 +60,7 @@ pub fn slot_volumes<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeR
             .iter()
             .any(|mount| mount.follows_slot && mount.name == *name)
     };
-    local::used_by(state, &local::user_of(task))
+    local_volumes::used_by(state, &local_volumes::user_of(task))
         .filter(|record| record.state() != VolumeState::External && is_mounted(&record.name))
         .collect()
 }
@@ -94,22 +94,23 @@ pub fn task_records<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeR
 /// and the task must be allowed to use it. Replicas that mount the same name do not share: each gets its own
 /// volume.
 fn shared_volume<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option<&'a VolumeRecord> {
-    let mut records = local::named(state, name).filter(|record| has_history(state, record));
+    let mut records = local_volumes::named(state, name).filter(|record| has_history(state, record));
     let record = records.next().filter(|_| records.next().is_none())?;
     let is_allowed = !record.previous_nodes.is_empty() || allows(state, task, &record.node_id);
     // The tasks of a job do not share a volume, so that they can spread over the nodes.
     let is_same_job =
         |user: &String| slot_of(state, user).is_some_and(|(service, _)| service.id == task.service_id);
     let is_taken = task.job_iteration.is_some() && record.users.iter().any(is_same_job);
-    (is_allowed && !is_taken && local::exclusive_volumes(state, task).contains(name)).then_some(record)
+    (is_allowed && !is_taken && local_volumes::exclusive_volumes(state, task).contains(name))
+        .then_some(record)
 }
 
 /// Returns the node's volume called `name`. If there is none, returns a lost volume of that name from an
 /// earlier node with the same host name.
 fn host_volume<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
     let hostname = node_name(state.nodes.get(node_id)?);
-    local::record(state, node_id, name).or_else(|| {
-        local::named(state, name)
+    local_volumes::record(state, node_id, name).or_else(|| {
+        local_volumes::named(state, name)
             .find(|record| record.users.is_empty() && record.hostname == hostname && is_lost(state, record))
     })
 }
@@ -152,14 +153,14 @@ pub fn tasks_of<'a>(state: &'a ClusterState, user: &str) -> impl Iterator<Item =
 
 /// The tasks on the volume's node whose containers may use it.
 pub fn live_tasks<'a>(state: &'a ClusterState, record: &'a VolumeRecord) -> impl Iterator<Item = &'a Task> {
-    local::live_users(state, &record.node_id, std::slice::from_ref(&record.name))
+    local_volumes::live_users(state, &record.node_id, std::slice::from_ref(&record.name))
 }
 
 /// Whether the volume has moved away from `node_id`, but a task that uses it is still supposed to run there.
 pub fn has_stray_task(state: &ClusterState, record: &VolumeRecord, node_id: &str) -> bool {
-    let mut tasks = local::live_users(state, node_id, std::slice::from_ref(&record.name));
+    let mut tasks = local_volumes::live_users(state, node_id, std::slice::from_ref(&record.name));
     node_id != record.node_id
-        && tasks.any(|task| should_run(task) && record.users.contains(&local::user_of(task)))
+        && tasks.any(|task| should_run(task) && record.users.contains(&local_volumes::user_of(task)))
 }
 
 pub fn is_lost(state: &ClusterState, record: &VolumeRecord) -> bool {
@@ -251,7 +252,7 @@ pub fn rejoined_replica<'a>(state: &ClusterState, record: &'a VolumeRecord) -> O
 /// Returns the volume that has replaced `lost` in this swarm. The replacement has the same name as `lost`,
 /// and the same host or a common user.
 pub fn successor<'a>(state: &'a ClusterState, lost: &VolumeRecord) -> Option<&'a VolumeRecord> {
-    local::named(state, &lost.name).find(|other| match lost.users.is_empty() {
+    local_volumes::named(state, &lost.name).find(|other| match lost.users.is_empty() {
         true => other.hostname == lost.hostname,
         false => other.users.iter().any(|user| lost.users.contains(user)),
     })

@@ -8,7 +8,7 @@ use super::decision::{Decision, Reason, decide};
 use super::group::VolumeGroup;
 use super::{candidates, lookup};
 use crate::state::{ClusterState, should_run};
-use crate::volume_data::local::{self, NodeExclusion};
+use crate::volume_data::local_volumes::{self, NodeExclusion};
 
 #[derive(Default)]
 pub struct DataPlacement<'a> {
@@ -34,7 +34,7 @@ impl<'a> DataPlacement<'a> {
             is_recorded: !group.volumes.is_empty(),
             node_id: pinned.map(|record| record.node_id.as_str()),
             blocked: None,
-            exclusions: local::excluded_nodes(state, task),
+            exclusions: local_volumes::excluded_nodes(state, task),
         };
         if let Some((record, reason)) = failed_precondition(&group) {
             placement.blocked = Some(candidates::error(&group, record, reason));
@@ -86,7 +86,7 @@ fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     let mut exclusions = Vec::new();
     let mut last_resort = Vec::new();
     for record in group.volumes.iter().filter(|record| needs_restore(group, record)) {
-        for other in local::named(state, &record.name).filter(|other| other.id != record.id) {
+        for other in local_volumes::named(state, &record.name).filter(|other| other.id != record.id) {
             let exclusion = NodeExclusion {
                 node_id: other.node_id.clone(),
                 reason: format!("{} has another volume named {}", other.hostname, other.name),

@@ -10,7 +10,7 @@ use skep_ebpf_programs::mesh::search::{History, phase, step};
 use skep_ebpf_programs::mesh::{self, Action, Health, Node, Packet, State};
 
 use super::*;
-use crate::core::history;
+use crate::core::task_history;
 
 /// The number of groups of nodes. The nodes of a group share one task list and apply changes together, so
 /// that 1,000 nodes do not need 1,000 lists.
@@ -83,7 +83,7 @@ impl Swarm {
         let now_s = self.now_s();
         let table = &mut self.tables[group as usize];
         let tasks: Vec<TaskValue> = self.tasks.values().copied().collect();
-        let version = history::next_version(table.port.version, self.now);
+        let version = task_history::next_version(table.port.version, self.now);
         if !is_recent(table.port.version, now_s) {
             table.port.flags &= !published::AFFINITY_CHANGED;
         }
@@ -91,7 +91,7 @@ impl Swarm {
             table.port.flags = (table.port.flags ^ published::BY_CLIENT) | published::AFFINITY_CHANGED;
             table.port.version = version;
         }
-        if let Some(records) = history::update(&table.records, &tasks, version, now_s) {
+        if let Some(records) = task_history::update(&table.records, &tasks, version, now_s) {
             table.records = records;
             table.candidates = tasks.iter().map(Candidate::from).collect();
             table.port.version = version;
@@ -111,7 +111,8 @@ impl Swarm {
             }
             let table = self.table(node);
             let service = services.entry(node);
-            let service = service.or_insert_with(|| Service::new(node, history::current(&table.records)));
+            let service =
+                service.or_insert_with(|| Service::new(node, task_history::current(&table.records)));
             for (receiver, announcement) in service.announcements(&table.port, key, task.address) {
                 let hash = u64::from_be(announcement.task_hash_be);
                 let tasks = &self.table(receiver).candidates;

@@ -1,6 +1,6 @@
 //! Tracks connections (flows) in the flow tables, and chooses the table for each flow. Also looks up the
 //! ports of IP fragments. `ebpf/common/src/state.rs` defines the state changes.
-//! `ebpf/loader/src/core/eviction.rs` chooses the flows to evict from a full table.
+//! `ebpf/loader/src/core/flow_eviction.rs` chooses the flows to evict from a full table.
 
 use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
 use aya_ebpf::maps::LruHashMap;

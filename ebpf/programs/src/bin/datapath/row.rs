@@ -1,7 +1,7 @@
 //! Finds the ranked list of tasks (the *row*) for a packet to a published port. A hash of the connection
 //! selects the row. With `skep.ingress.affinity`, only the client's address is hashed. The row is read from
-//! the port's table, or computed from the port's tasks if there is no table. `ebpf/loader/src/core/slots.rs`
-//! decides which ports have a table.
+//! the port's table, or computed from the port's tasks if there is no table.
+//! `ebpf/loader/src/core/slot_allocator.rs` decides which ports have a table.
 
 use core::ops::ControlFlow::Continue;
 

@@ -1,15 +1,15 @@
 //! Handles other nodes' messages about one floating IP, such as claims, hand-overs and releases.
-//! `address/step.rs` handles the passing of time, and `owner.rs` has the waiting times.
+//! `address/timers.rs` handles the passing of time, and `claiming.rs` has the waiting times.
 
-mod step;
+mod timers;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::claiming::{IncomingTransfer, Owner, RANK_WAIT, is_better, rank};
 use super::environment::Context;
+use super::granting::{LEASE, Observer};
 use super::holder_state::HolderState;
-use super::observer::{LEASE, Observer};
-use super::owner::{IncomingTransfer, Owner, RANK_WAIT, is_better, rank};
 use crate::core::lease_status::{LeaseStatus, Reason};
 use crate::core::message::{Claim, ClaimResponse, Part, Tenure, Verdict};
 use crate::core::probe_spec::Lease;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::options::Fields;
+use super::value_parser::Fields;
 use crate::core::known_labels::{self, Section, Support};
-use crate::core::problem::{Problem, Severity};
+use crate::core::label_problem::{Problem, Severity};
 use crate::feed::Labels;
 
 #[derive(Debug, Default)]

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use super::group::LabelGroup;
 use super::names::lookup_key;
-use super::options::{self, Options};
 use super::targets::TargetSpec;
-use crate::core::problem::{Problem, Severity};
+use super::value_parser::{self, Options};
+use crate::core::label_problem::{Problem, Severity};
 use crate::core::rule::{Rule, Syntax};
 
 #[derive(Debug)]
@@ -174,7 +174,7 @@ fn tls(options: &Options<'_>) -> Option<TlsSpec> {
         .into_iter()
         .filter(|(key, _)| key.starts_with("domains["));
     let mut domains: Vec<String> = Vec::new();
-    for name in fields.flat_map(|(_, value)| options::list(value)) {
+    for name in fields.flat_map(|(_, value)| value_parser::list(value)) {
         let name = name.to_lowercase();
         if !domains.contains(&name) {
             domains.push(name);

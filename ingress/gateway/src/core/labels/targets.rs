@@ -4,8 +4,8 @@
 use sha1::{Digest, Sha1};
 
 use super::group::LabelGroup;
-use super::options::Options;
-use crate::core::problem::{Problem, Severity};
+use super::value_parser::Options;
+use crate::core::label_problem::{Problem, Severity};
 
 /// A *target*: what Traefik calls a service, and what routers send requests to. One swarm service can define
 /// several targets, with different ports.

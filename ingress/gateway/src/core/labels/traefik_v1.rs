@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::options;
+use super::value_parser;
 use crate::core::known_labels::{self, Support};
-use crate::core::problem::{Problem, Severity};
+use crate::core::label_problem::{Problem, Severity};
 use crate::feed::Labels;
 
 /// The labels of one route, by key without `traefik.` or `traefik.NAME.`, such as `frontend.rule`.
@@ -125,7 +125,7 @@ fn rule(text: &str) -> (String, Vec<&str>) {
             continue;
         };
         let matcher = matcher.trim();
-        let values = options::list(values);
+        let values = value_parser::list(values);
         let (name, is_stripped) = match matcher {
             "PathPrefixStrip" => ("PathPrefix", true),
             "PathStrip" => ("Path", true),

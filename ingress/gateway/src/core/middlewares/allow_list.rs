@@ -7,7 +7,7 @@ use http::StatusCode;
 use ipnet::IpNet;
 
 use super::context::{Flow, Middleware, RequestContext};
-use super::source::IpStrategy;
+use super::request_source::IpStrategy;
 use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::rule::parse_network;

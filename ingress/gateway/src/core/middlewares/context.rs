@@ -35,7 +35,8 @@ pub trait Middleware: Debug + Send + Sync {
         false
     }
 
-    /// Whether handling this request needs a slow password check. See [`crate::core::chain::Chain::is_slow`].
+    /// Whether handling this request needs a slow password check. See
+    /// [`crate::core::middleware_chain::Chain::is_slow`].
     fn is_slow(&self, _request: &Request<'_>) -> bool {
         false
     }

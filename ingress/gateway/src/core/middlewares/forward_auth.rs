@@ -8,8 +8,8 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use regex::Regex;
 
 use super::context::{BoundMiddleware, Flow, Middleware, RequestContext, ResponseContext, Scope};
+use crate::core::go_regex;
 use crate::core::labels::Options;
-use crate::core::pattern;
 use crate::core::request::{HeaderEdit, Reply, Subrequest, Subresponse, edited, header_name, header_value};
 use crate::core::settings::Settings;
 use crate::feed::Host;
@@ -74,7 +74,7 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         // Match case-insensitively: Traefik compares header names as `X-Auth-User`, but here they are
         // `x-auth-user`.
         response_pattern: response_pattern
-            .map(|text| pattern::compile(text, true))
+            .map(|text| go_regex::compile(text, true))
             .transpose()?,
         cookies: options.strings("addauthcookiestoresponse"),
         keeps_location: options.flag("preservelocationheader")?,

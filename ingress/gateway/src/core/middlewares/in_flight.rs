@@ -8,7 +8,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 
 use super::context::{Flow, Middleware, RequestContext};
-use super::source::Source;
+use super::request_source::Source;
 use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::settings::Settings;

@@ -10,7 +10,7 @@ use super::context::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::request::HeaderEdit;
 use crate::core::settings::Settings;
-use crate::core::{path, pattern};
+use crate::core::{go_regex, path};
 
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const REPLACED_PATH: HeaderName = HeaderName::from_static("x-replaced-path");
@@ -45,7 +45,7 @@ pub fn strip_prefix_regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn
     let regexes = options
         .list("regex")
         .into_iter()
-        .map(|text| pattern::compile(text, false));
+        .map(|text| go_regex::compile(text, false));
     Ok(Arc::new(StripPrefixRegex(regexes.collect::<Result<_, _>>()?)))
 }
 
@@ -55,7 +55,7 @@ pub fn replace_path(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middl
 
 pub fn replace_path_regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(ReplacePathRegex {
-        regex: pattern::compile(options.required("regex")?, false)?,
+        regex: go_regex::compile(options.required("regex")?, false)?,
         replacement: options.text("replacement").unwrap_or_default().to_string(),
     }))
 }

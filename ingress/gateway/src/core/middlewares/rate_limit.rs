@@ -12,7 +12,7 @@ use http::{HeaderValue, StatusCode};
 use parking_lot::Mutex;
 
 use super::context::{Flow, Middleware, RequestContext, Uptime};
-use super::source::{IpStrategy, Source};
+use super::request_source::{IpStrategy, Source};
 use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::settings::Settings;

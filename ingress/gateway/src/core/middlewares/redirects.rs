@@ -8,8 +8,8 @@ use http::{HeaderValue, Method, StatusCode};
 use regex::Regex;
 
 use super::context::{Flow, Middleware, RequestContext};
+use crate::core::go_regex;
 use crate::core::labels::Options;
-use crate::core::pattern;
 use crate::core::request::Reply;
 use crate::core::settings::Settings;
 
@@ -56,7 +56,7 @@ pub fn scheme(options: &Options<'_>, settings: &Settings) -> Result<Arc<dyn Midd
 
 pub fn regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(RedirectRegex {
-        regex: pattern::compile(options.required("regex")?, false)?,
+        regex: go_regex::compile(options.required("regex")?, false)?,
         replacement: options.text("replacement").unwrap_or_default().to_string(),
         is_permanent: options.flag("permanent")?,
     }))

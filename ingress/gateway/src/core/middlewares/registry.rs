@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::context::{Middleware, Scope};
+use crate::core::label_problem::{Problem, Severity};
 use crate::core::labels::{MiddlewareSpec, Options, lookup_key};
-use crate::core::problem::{Problem, Severity};
 use crate::core::settings::Settings;
 use crate::feed::Hosts;
 

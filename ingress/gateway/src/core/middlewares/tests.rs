@@ -17,10 +17,10 @@ fn path(lines: &[&str], path: &str) -> String {
         .start()
         .next(&trial.request(), crate::core::test_util::moment(0))
     {
-        crate::core::chain::Step::Forward(changes) => changes
+        crate::core::middleware_chain::Step::Forward(changes) => changes
             .path_and_query
             .map_or(path.to_string(), |path| path.to_string()),
-        crate::core::chain::Step::Reply(reply) => reply.status.as_u16().to_string(),
+        crate::core::middleware_chain::Step::Reply(reply) => reply.status.as_u16().to_string(),
         other => panic!("{other:?}"),
     }
 }
@@ -126,7 +126,7 @@ fn redirect(lines: &[&str], trial: &TestRequest) -> Option<(u16, String)> {
         .unwrap()
         .start()
         .next(&trial.request(), crate::core::test_util::moment(0));
-    let crate::core::chain::Step::Reply(reply) = step else {
+    let crate::core::middleware_chain::Step::Reply(reply) = step else {
         return None;
     };
     let (_, location) = reply.headers.iter().find(|(name, _)| name == "location").unwrap();

@@ -9,8 +9,8 @@ use ipnet::IpNet;
 use regex::Regex;
 
 use super::syntax::Call;
+use crate::core::go_regex;
 use crate::core::path::{self, RequestPath};
-use crate::core::pattern;
 use crate::core::request::{Request, header_name};
 
 /// Max length of a DNS name, in bytes (RFC 1035, 2.3.4). Without this limit, a client could send 64 KiB, and
@@ -91,7 +91,7 @@ impl Matcher {
         match (call.name, &values[..]) {
             ("Host", [name]) => host(name),
             ("HostRegexp", [text]) if text.is_ascii() => {
-                Ok(Matcher::HostRegexp(pattern::compile(text, false)?))
+                Ok(Matcher::HostRegexp(go_regex::compile(text, false)?))
             }
             ("HostRegexp", [_]) => Err(format!("`{call}` needs names as browsers send them: xn--...")),
             ("Path" | "PathPrefix", [text]) if !text.starts_with('/') => {
@@ -100,8 +100,8 @@ impl Matcher {
             ("Path", [text]) => Ok(Matcher::Path(RulePath::new(text))),
             ("PathPrefix", [text]) => Ok(Matcher::PathPrefix(RulePath::new(text))),
             ("PathRegexp", [text]) => Ok(Matcher::PathRegexp(
-                pattern::compile(text, false)?,
-                pattern::compile(text, true)?,
+                go_regex::compile(text, false)?,
+                go_regex::compile(text, true)?,
             )),
             ("Method", [text]) => {
                 let method = text.to_ascii_uppercase().parse();
@@ -112,13 +112,13 @@ impl Matcher {
             ("Header", [name, value]) => Ok(Matcher::Header(header_name(name)?, value.to_string())),
             ("HeaderRegexp", [name, text]) => Ok(Matcher::HeaderRegexp(
                 header_name(name)?,
-                pattern::compile(text, false)?,
+                go_regex::compile(text, false)?,
             )),
             ("Query" | "QueryRegexp", [key]) => Ok(Matcher::Query(key.to_string(), String::new())),
             ("Query", [key, value]) => Ok(Matcher::Query(key.to_string(), value.to_string())),
             ("QueryRegexp", [key, text]) => Ok(Matcher::QueryRegexp(
                 key.to_string(),
-                pattern::compile(text, false)?,
+                go_regex::compile(text, false)?,
             )),
             ("ClientIP", [text]) => parse_network(text).map(Matcher::ClientIp),
             ("Header" | "HeaderRegexp", _) => Err(format!("`{call}` needs a name and a value")),

@@ -7,7 +7,7 @@ use std::fmt::{self, Display, Formatter, Write};
 /// Max nesting depth of parentheses and `!`, so that no label exhausts the stack.
 const MAX_DEPTH: usize = 50;
 
-/// All matchers. The last three belong to Traefik v2; see [`super::translate`].
+/// All matchers. The last three belong to Traefik v2; see [`super::traefik_v2`].
 const MATCHERS: &[&str] = &[
     "Host",
     "HostRegexp",

@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use super::link::State;
 use super::merge::{RoutedService, Targets};
+use super::router_linker::State;
+use crate::core::label_problem::{Problem, Severity};
 use crate::core::labels::{self, Exposure, ParsedLabels, RouterSpec};
 use crate::core::middlewares::registry::{Definition, Owner, Registry};
-use crate::core::problem::{Problem, Severity};
 use crate::core::settings::{Ports, Settings};
 use crate::feed::{ExposedService, Feed};
 

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::core::chain::Chain;
 use crate::core::labels::{Scheme, Sticky};
-use crate::core::meter::Meter;
+use crate::core::middleware_chain::Chain;
+use crate::core::request_counters::Meter;
 use crate::feed::Backend;
 
 #[derive(Debug)]

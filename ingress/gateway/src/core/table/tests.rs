@@ -46,9 +46,9 @@ fn status(table: &Table, trial: &TestRequest) -> u16 {
         .start()
         .next(&request, crate::core::test_util::moment(0))
     {
-        crate::core::chain::Step::Reply(reply) => reply.status.as_u16(),
-        crate::core::chain::Step::Forward(_) => 200,
-        crate::core::chain::Step::Subrequest(_) => 0,
+        crate::core::middleware_chain::Step::Reply(reply) => reply.status.as_u16(),
+        crate::core::middleware_chain::Step::Forward(_) => 200,
+        crate::core::middleware_chain::Step::Subrequest(_) => 0,
     }
 }
 
@@ -197,7 +197,7 @@ fn what_is_unchanged_is_kept() {
             .chain
             .start()
             .next(&get("http://a.com").request(), crate::core::test_util::moment(0));
-        matches!(step, crate::core::chain::Step::Forward(_))
+        matches!(step, crate::core::middleware_chain::Step::Forward(_))
     };
     let first = Table::new(&feed(&[], vec![limited.clone()]), None);
     assert!(count(&first) && !count(&first));

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_rustls::server::TlsStream;
 
-use super::shared::ConnectionState;
+use super::shared_state::ConnectionState;
 
 /// How long a closing connection keeps reading and discarding what the client still sends.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,16 +11,16 @@ use pingora_core::{Error, ErrorSource, ErrorType, Result};
 use pingora_proxy::Session;
 use tokio::time::Instant;
 
-use crate::core::chain::ChainRun;
+use crate::core::middleware_chain::ChainRun;
 use crate::core::request::{Reply, RequestChanges};
 use crate::core::table::{Router, Table, Target};
 use crate::io::access_log::Entry;
 use crate::io::body_tracker::BodyTracker;
 use crate::io::connection::{ConnectionState, Phase};
-use crate::io::dial::SentRequest;
 use crate::io::limits::RequestPermit;
-use crate::io::upload::Upload;
+use crate::io::upload_timeout::Upload;
 use crate::io::upstream::{ActiveRequest, Task};
+use crate::io::upstream_connections::SentRequest;
 
 pub struct ProxyContext {
     pub start: Instant,

@@ -13,7 +13,7 @@ use pingora_proxy::Session;
 
 use super::context::ProxyContext;
 use crate::core::request::{ErrorPage, HeaderEdit, Reply, Subrequest};
-use crate::core::{forwarding, framing};
+use crate::core::{forwarding_headers, framing};
 use crate::io::state::Gateway;
 
 /// Builds a plain-text reply whose body is the status's reason phrase.
@@ -125,7 +125,7 @@ impl Gateway {
         for (name, value) in &response.headers {
             head.append_header(name, value).ok()?;
         }
-        forwarding::remove_response_hop_by_hop(&mut head);
+        forwarding_headers::remove_response_hop_by_hop(&mut head);
         let headers = head
             .headers
             .iter()

@@ -11,10 +11,10 @@ use pingora_proxy::Session;
 
 use super::context::ProxyContext;
 use super::response::plain;
-use crate::core::chain::{ChainRun, Step};
+use crate::core::middleware_chain::{ChainRun, Step};
 use crate::core::request::{Reply, Request};
 use crate::core::table::{RouteDecision, Router};
-use crate::core::{forwarding, framing};
+use crate::core::{forwarding_headers, framing};
 use crate::io::body_tracker::BodyTracker;
 use crate::io::connection::{ConnectionState, Phase};
 use crate::io::limits::MAX_HEADERS;
@@ -79,17 +79,19 @@ impl Gateway {
         let trusted = &self.state.load().trusted;
         let is_trusted = trusted.contains(connection.peer);
         let head = downstream.req_header_mut();
-        forwarding::edit_headers(head, |headers| {
-            forwarding::remove_hop_by_hop(headers);
-            forwarding::join_cookies(headers);
-            forwarding::remove_untrusted_headers(headers, is_trusted);
+        forwarding_headers::edit_headers(head, |headers| {
+            forwarding_headers::remove_hop_by_hop(headers);
+            forwarding_headers::join_cookies(headers);
+            forwarding_headers::remove_untrusted_headers(headers, is_trusted);
         });
         if head.headers.len() > MAX_HEADERS {
             return Err(plain(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
         }
-        let client = forwarding::client_address(&head.headers, connection.peer, |hop| trusted.contains(hop));
+        let client =
+            forwarding_headers::client_address(&head.headers, connection.peer, |hop| trusted.contains(hop));
         ctx.client = Some(client);
-        ctx.is_tls = connection.tls.is_some() || is_trusted && forwarding::claims_https(&head.headers);
+        ctx.is_tls =
+            connection.tls.is_some() || is_trusted && forwarding_headers::claims_https(&head.headers);
         Ok(())
     }
 

@@ -5,9 +5,9 @@ use skep_common::chain;
 use skep_sim::{Crash, Image, SeededRng, search};
 
 use super::*;
-use crate::raft::seal::Sealer;
 use crate::raft::store::{KEY_FILE, StoreOptions};
-use crate::run::step::Step;
+use crate::raft::store_encryption::Sealer;
+use crate::run::membership_change::Step;
 
 /// What a node is after a start.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -175,7 +175,7 @@ async fn locked_keys_that_a_demotion_left_do_not_lock_the_worker() {
     init_on(&disk).await.stop().await;
     let (facts, _) = load(disk.root(), None).unwrap().unwrap();
     let keys = files::raft_dir(disk.root()).join(KEY_FILE);
-    crate::raft::seal::relock(&keys, None, &[Some(&UnlockKey::new([1; 32]))]).unwrap();
+    crate::raft::store_encryption::relock(&keys, None, &[Some(&UnlockKey::new([1; 32]))]).unwrap();
     assert!(matches!(load(disk.root(), None), Err(RunError::Locked)));
     store_member_info(disk.root(), &MemberInfo { raft_id: 0, ..facts }).unwrap();
     assert!(load(disk.root(), None).unwrap().is_some());

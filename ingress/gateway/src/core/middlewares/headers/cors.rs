@@ -6,8 +6,8 @@ use http::{HeaderValue, Method, StatusCode};
 use regex::Regex;
 
 use super::super::context::{RequestContext, ResponseContext};
+use crate::core::go_regex;
 use crate::core::labels::Options;
-use crate::core::pattern;
 use crate::core::request::{HeaderEdit, Reply, edited, header_value};
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl Cors {
         let cors = Cors {
             origins: options.strings("accesscontrolalloworiginlist"),
             origin_patterns: patterns
-                .map(|text| pattern::compile(text, false))
+                .map(|text| go_regex::compile(text, false))
                 .collect::<Result<_, _>>()?,
             has_credentials: options.flag("accesscontrolallowcredentials")?,
             methods: options.strings("accesscontrolallowmethods"),

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
-use crate::core::chain::{Chain, ChainRun, Step};
+use crate::core::middleware_chain::{Chain, ChainRun, Step};
 use crate::core::request::{Subrequest, Subresponse};
 use crate::core::test_util::{TestRequest, chain, forward, get, headers, moment, reply};
 

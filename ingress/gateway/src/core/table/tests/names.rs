@@ -2,7 +2,7 @@
 //! same name.
 
 use super::*;
-use crate::core::chain::Step;
+use crate::core::middleware_chain::Step;
 use crate::core::test_util::{forward, moment};
 use crate::feed::{ExposedService, Host};
 

@@ -2,7 +2,7 @@
 //! repositories. Each stack must answer as it does with Traefik.
 
 use super::*;
-use crate::core::problem::Severity;
+use crate::core::label_problem::Severity;
 use crate::feed::ExposedService;
 
 /// `requests` are URLs with their expected destination: a router, `closed ROUTER`, an address, or nothing.

@@ -1,0 +1,165 @@
+//! Determines what a service needs while its swarm is migrated host by host: which hosts have its data, which
+//! hosts can run it, and whether it may run in Docker Swarm and in Skep at the same time. `steps.rs` uses
+//! this to order the migration.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+use skep_orchestrator::constraint;
+use skep_orchestrator::placement_labels::{AFFINITY_LABEL, is_local_volume};
+use skep_orchestrator::state::{ClusterState, is_job, replicas_of};
+use skep_orchestrator::volume_data::bind_mounts::is_within;
+
+use super::service_groups::groups;
+use super::swarmkit::OldTask;
+
+/// If this label of a service is `false`, the service stops in Docker Swarm before it starts in Skep.
+pub const OVERLAP_LABEL: &str = "skep.migrate.overlap";
+
+pub fn is_global(spec: &ServiceSpec) -> bool {
+    matches!(
+        spec.mode,
+        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
+    )
+}
+
+/// System directories that global services mount to monitor their hosts, often without `read_only`.
+const SYSTEM_DIRS: [&str; 7] = [
+    "/proc",
+    "/sys",
+    "/dev",
+    "/run",
+    "/var/run",
+    "/var/log",
+    "/var/lib/docker",
+];
+
+/// Paths that exist on every host, and that services mount read-only.
+const COMMON_HOST_PATHS: [&str; 8] = [
+    "/etc/localtime",
+    "/etc/timezone",
+    "/etc/hostname",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/ssl/certs",
+    "/usr/share/zoneinfo",
+    "/lib/modules",
+];
+
+fn is_system_path(path: &str) -> bool {
+    path == "/" || SYSTEM_DIRS.iter().any(|dir| is_within(path, dir))
+}
+
+/// Whether a task can leave data in this mount.
+fn holds_data(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let monitors_host = is_global(spec) && is_system_path(&mount.source);
+    match mount.kind() {
+        MountKind::Volume => !mount.source.is_empty(),
+        MountKind::Bind => !mount.read_only && !mount.source.ends_with(".sock") && !monitors_host,
+        _ => false,
+    }
+}
+
+/// Whether a task may need files in this mount that only its own host has. Read-only bind mounts of a global
+/// service do not count, because it runs on every host.
+fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let source = mount.source.as_str();
+    match mount.kind() {
+        MountKind::Bind if mount.read_only => {
+            let is_common =
+                is_system_path(source) || COMMON_HOST_PATHS.iter().any(|path| is_within(source, path));
+            !is_global(spec) && !is_common && !source.ends_with(".sock")
+        }
+        MountKind::Bind => holds_data(spec, mount),
+        MountKind::Volume => {
+            // The option `device` names either a directory or disk of the host, or a share such as `:/export`
+            // or `//server/share`.
+            let device = mount.volume.driver.options.get("device");
+            let is_device = device.is_some_and(|path| path.starts_with('/') && !path.starts_with("//"));
+            is_local_volume(mount) || is_device
+        }
+        MountKind::Tmpfs => false,
+    }
+}
+
+/// Returns the mounts that tie the service's tasks to their old hosts.
+pub fn host_data(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    let mounts = spec.task.container.mounts.iter();
+    mounts.filter(|mount| !is_disabled(spec, AFFINITY_LABEL) && is_host_data(spec, mount))
+}
+
+/// Whether the mount's source is a template that depends on the node, or differs for each new task.
+pub fn has_variable_source(mount: &Mount) -> bool {
+    let mut fields = [".Node.", ".Task.ID", ".Task.Name"].into_iter();
+    mount.source.contains("{{") && fields.any(|field| mount.source.contains(field))
+}
+
+pub fn has_host_data(spec: &ServiceSpec) -> bool {
+    host_data(spec).next().is_some()
+}
+
+fn is_disabled(spec: &ServiceSpec, label: &str) -> bool {
+    spec.labels.get(label).is_some_and(|value| value == "false")
+}
+
+/// Whether the service may run in both swarms at the same time.
+pub fn may_overlap(spec: &ServiceSpec) -> bool {
+    let has_data = spec
+        .task
+        .container
+        .mounts
+        .iter()
+        .any(|mount| holds_data(spec, mount));
+    !has_data && !is_disabled(spec, OVERLAP_LABEL)
+}
+
+/// Returns the ids of the services that run in both swarms during the whole migration. Each task runs in the
+/// swarm that its host belongs to.
+pub fn in_both_swarms(state: &ClusterState) -> BTreeSet<String> {
+    let follows_hosts = |id: &String| {
+        let spec = &state.services[id].spec;
+        is_global(spec) && may_overlap(spec)
+    };
+    let all = groups(state).into_iter().map(|group| group.services);
+    all.filter(|ids| ids.iter().all(follows_hosts))
+        .flatten()
+        .collect()
+}
+
+/// Returns the ids of the nodes that hold data which the service still needs. `state` is the translated
+/// swarm, and `tasks` are its old tasks.
+pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) -> BTreeSet<String> {
+    let spec = &service.spec;
+    let has_data = has_host_data(spec);
+    let running = tasks
+        .iter()
+        .filter(|task| has_data && task.service_id == service.id && task.is_desired() && !is_job(spec));
+    // A pin ties a task to its old node. Pins do not matter for a global service, whose tasks migrate with
+    // their hosts. Nor do they matter for a service without replicas, which starts no tasks.
+    let starts_pinned = !is_global(spec) && (is_job(spec) || replicas_of(spec) > 0);
+    let pins = service
+        .import
+        .iter()
+        .filter(|_| starts_pinned)
+        .flat_map(|import| &import.pins);
+    let ids = running
+        .map(|task| &task.node_id)
+        .chain(pins.map(|pin| &pin.node_id));
+    ids.filter(|id| state.nodes.contains_key(*id)).cloned().collect()
+}
+
+/// Whether the service should have running tasks, and the node is eligible for one of them.
+pub fn can_run_on(spec: &ServiceSpec, node: &Node) -> bool {
+    let has_tasks = !is_job(spec) && (is_global(spec) || replicas_of(spec) > 0);
+    has_tasks && node.spec.availability() == Availability::Active && meets_constraints(spec, node)
+}
+
+pub fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
+    let constraints = spec
+        .task
+        .placement
+        .iter()
+        .flat_map(|placement| &placement.constraints);
+    let constraints: Vec<String> = constraints.cloned().collect();
+    constraint::first_unmet(&constraints, node).is_none()
+}

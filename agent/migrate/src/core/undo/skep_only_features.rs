@@ -1,0 +1,208 @@
+//! Lists what cannot be migrated back to Docker Swarm because only Skep supports it, such as the gateway,
+//! floating IPs and `skep.*` labels.
+
+use skep_model::*;
+use skep_orchestrator::backup::KEY_SECRET;
+use skep_orchestrator::network::{allow_list, encryption};
+use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::{cron, dashboard, floating_ip, gateway, placement_labels};
+
+use super::normalized::NormalizedState;
+use super::scope::Scope;
+use crate::core::loss_notes::{Loss, Notes};
+use crate::core::swarmkit::OldSwarm;
+
+/// The service labels that get a separate note.
+const SEPARATELY_REPORTED_LABELS: [&str; 4] = [
+    allow_list::LABEL,
+    allow_list::KEEP_LABEL,
+    placement_labels::AFFINITY_LABEL,
+    cron::SCHEDULE_LABEL,
+];
+
+pub fn is_skep_label(key: &str) -> bool {
+    key.starts_with("skep.")
+}
+
+/// Whether this is one of Skep's own services, whose image the nodes build themselves.
+pub fn is_internal_service(spec: &ServiceSpec) -> bool {
+    spec.task.container.image.starts_with("skep-own:")
+}
+
+/// Whether the secret or config is internal to Skep.
+pub fn is_internal_secret_or_config(spec: &PayloadSpec) -> bool {
+    let is_marked = |key: &String| key.starts_with("skep.gateway.") || key.starts_with("skep.alert");
+    spec.name == KEY_SECRET || spec.name == dashboard::SECRET_NAME || spec.labels.keys().any(is_marked)
+}
+
+pub fn add_notes(
+    skep: &ClusterState,
+    docker: &OldSwarm,
+    desired: &NormalizedState,
+    scope: &Scope,
+    notes: &mut Notes,
+) {
+    let limits = allow_list::AllowLists::from_state(skep);
+    let oldest = docker.nodes.iter().filter_map(engine_version).min();
+    for (name, spec) in &desired.services {
+        let mut lose = |kind: Loss, text: String| notes.add_loss(kind, format!("service {name}: {text}"));
+        let has_ports = spec
+            .endpoint
+            .as_ref()
+            .is_some_and(|endpoint| !endpoint.ports.is_empty());
+        if has_ports && !limits.for_labels(&spec.labels).is_empty() {
+            lose(
+                Loss::Protection,
+                format!(
+                    "Docker ignores {}. Everybody can connect to its published ports, unless rules in DOCKER-USER close them",
+                    allow_list::LABEL
+                ),
+            );
+        }
+        if let Some(schedule) = spec.labels.get(cron::SCHEDULE_LABEL) {
+            lose(
+                Loss::Features,
+                format!("it no longer runs by the schedule {schedule}"),
+            );
+        }
+        for (option, since) in newer_options(&spec.task) {
+            if oldest.is_some_and(|version| version < since) {
+                lose(
+                    Loss::Settings,
+                    format!("Docker's Swarm mode has {option} only since Engine {since}"),
+                );
+            }
+        }
+        let keys = spec.labels.keys().map(String::as_str);
+        let ignored: Vec<&str> = keys
+            .filter(|key| is_skep_label(key) && !SEPARATELY_REPORTED_LABELS.contains(key))
+            .collect();
+        if !ignored.is_empty() {
+            let text = format!(
+                "service {name}: these labels stay, but have no effect: {}",
+                ignored.join(", ")
+            );
+            notes.differences.push(text);
+        }
+    }
+    if let Some(cluster) = skep.cluster.as_ref().filter(|_| scope.settings) {
+        note_objects(skep, desired, notes);
+        note_settings(cluster, &docker.cluster, notes);
+    }
+}
+
+fn note_objects(skep: &ClusterState, desired: &NormalizedState, notes: &mut Notes) {
+    if gateway::gateway(skep).is_some() {
+        notes.add_loss(
+            Loss::Features,
+            "the gateway: Docker has none, so its routes do not answer until you run a proxy such as Traefik",
+        );
+    }
+    for address in skep.floating_ips.values() {
+        notes.add_loss(
+            Loss::Features,
+            format!(
+                "floating IP {}: no host answers on it",
+                floating_ip::format_ip(address)
+            ),
+        );
+    }
+    for attachment in skep.attachments.values() {
+        let node = skep.nodes.get(&attachment.node_id);
+        let network = skep.networks.get(&attachment.network.network_id);
+        notes.add_loss(Loss::Containers, format!(
+            "container {} on {}: it belongs to no service and loses the network {}. Create it again afterwards",
+            attachment.names.first().unwrap_or(&attachment.container_id),
+            node.map_or(attachment.node_id.as_str(), |node| node_name(node)),
+            network.map_or("", |network| network.spec.name.as_str()),
+        ));
+    }
+    let mut internal: Vec<&str> = Vec::new();
+    for kind in [PayloadKind::Secret, PayloadKind::Config] {
+        let specs = skep.payloads(kind).values().map(|payload| &payload.spec);
+        let stays = |spec: &&PayloadSpec| {
+            is_internal_secret_or_config(spec) && !desired.payloads.contains_key(&(kind, spec.name.clone()))
+        };
+        internal.extend(specs.filter(stays).map(|spec| spec.name.as_str()));
+    }
+    if !internal.is_empty() {
+        internal.sort_unstable();
+        notes.add_loss(
+            Loss::Objects,
+            format!(
+                "Skep's own secrets and configs, for backups, alerts, certificates or the dashboard: {}",
+                internal.join(", ")
+            ),
+        );
+    }
+}
+
+fn note_settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
+    for key in cluster.spec.labels.keys().filter(|key| is_skep_label(key)) {
+        let (kind, text) = match key.as_str() {
+            // Each service with an allow list already has its own note.
+            allow_list::LABEL => continue,
+            encryption::LABEL => (
+                Loss::Protection,
+                "Docker encrypts only networks with the option `encrypted`",
+            ),
+            _ => (Loss::Features, "Docker has no such setting"),
+        };
+        notes.add_loss(kind, format!("the swarm's label {key}: {text}"));
+    }
+    match (cluster.unlock_key.as_str(), docker.unlock_key.as_str()) {
+        ("", _) => {}
+        (_, "") => notes.add_loss(
+            Loss::Protection,
+            "autolock: run `docker swarm update --autolock=true` afterwards, and keep the new key",
+        ),
+        (current, old) if current != old => notes
+            .differences
+            .push("the unlock key is the one from before the move".to_string()),
+        _ => {}
+    }
+}
+
+/// The major version of the node's Docker Engine.
+fn engine_version(node: &Node) -> Option<u32> {
+    node.description
+        .as_ref()?
+        .engine_version
+        .split('.')
+        .next()?
+        .parse()
+        .ok()
+}
+
+/// Returns the task's options that older Engines silently drop, each with the first Engine version that
+/// supports it (moby's API changelog).
+fn newer_options(task: &TaskSpec) -> impl Iterator<Item = (&'static str, u32)> {
+    let container = &task.container;
+    let security = container.privileges.as_ref();
+    let security = security
+        .is_some_and(|value| value.no_new_privileges || value.seccomp.is_some() || value.app_armor.is_some());
+    let start_interval = container
+        .healthcheck
+        .as_ref()
+        .is_some_and(|value| value.start_interval != 0);
+    let subpath = container
+        .mounts
+        .iter()
+        .any(|value| !value.volume.subpath.is_empty());
+    let tmpfs = container
+        .mounts
+        .iter()
+        .any(|value| !value.tmpfs.options.is_empty());
+    let swap = task.resources.as_ref();
+    let swap = swap.is_some_and(|value| value.swap.is_some() || value.memory_swappiness.is_some());
+    let all = [
+        (security, "seccomp, AppArmor and no-new-privileges", 25),
+        (start_interval, "the start interval of health checks", 25),
+        (subpath, "subpaths of volumes", 26),
+        (tmpfs, "options of a tmpfs", 27),
+        (container.oom_score_adj != 0, "OOM scores", 27),
+        (swap, "limits for swap", 29),
+    ];
+    all.into_iter()
+        .filter_map(|(is_used, option, since)| is_used.then_some((option, since)))
+}

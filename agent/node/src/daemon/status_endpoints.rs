@@ -1,0 +1,454 @@
+//! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including
+//! errors and damaged files. Also rotates keys, sends test alerts and creates dashboard links. The names
+//! of the rows and columns are in `agent/cli/src/commands/tables.rs`.
+//! `agent/network/src/floating_ip/core/status.rs` has the data for `skep floating-ip ls`, and `findings.rs`
+//! lists this node's problems.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use skep_acme::core::status as certificates;
+use skep_acme::core::status::certificates;
+use skep_api::ApiError;
+use skep_common::blocking::in_place;
+use skep_dashboard::controller;
+use skep_docker::core::autostart::NOT_UP;
+use skep_doctor::core::{engine, report};
+use skep_doctor::io::backup;
+use skep_doctor::io::engine::unit_status;
+use skep_ebpf_loader::{DropReason, TableUsage};
+use skep_failover::io::clock::monotonic;
+use skep_host::error_format::chain;
+use skep_host::setting::ConfigResponse;
+use skep_manager::state_dir::list_retained;
+use skep_model::api::Fallible;
+use skep_model::api::alerts::AlertTest;
+use skep_model::api::finding::{Finding, health};
+use skep_model::api::ingress::IngressStatus;
+use skep_model::api::net::{DropCount, Drops, FlowTable, FlowTables, Tunnel, TunnelPeer};
+use skep_model::api::status::{
+    AssignmentStatus, EngineStatus, MemberStatus, NetworkStatus, Overview, PeerSummary, SessionStatus,
+    Status, SwarmStatus, TaskSummary,
+};
+use skep_model::api::ui::{UiLink, UiStatus};
+use skep_model::{Flow, TaskState};
+use skep_monitoring::stats::disks;
+use skep_monitoring::{alerts, health, metrics};
+use skep_network::floating_ip::core::status::status_rows;
+use skep_network::gateway::core::stats;
+use skep_orchestrator::clock_skew;
+use skep_orchestrator::health::disk_is_full;
+use skep_orchestrator::overview::overview;
+use tokio::sync::broadcast;
+use tokio::time::{sleep, timeout};
+
+use super::{Daemon, State, applied_index_report, errors, findings, managers, warnings};
+use crate::core::condition::Component;
+use crate::state::MemberChannels;
+
+/// How long a request waits for a manager that is starting. The CLI waits 15 s for the response.
+const MANAGER_SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub const NO_MANAGER: &str = "this node is not a manager: run this command on one";
+
+/// Serves a `GET /skep/...` endpoint. Returns `None` for an unknown path.
+pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
+    Some(match path.trim_matches('/') {
+        "findings" => {
+            wait_for_settled_manager(daemon).await;
+            let mut agent_report = findings::agent_report(daemon);
+            add_health_issues(daemon, &mut agent_report.findings).await;
+            json!(agent_report)
+        }
+        "progress" => match daemon.channels() {
+            Some(channels) => applied_index_report::report(&channels).await,
+            None => Value::Null,
+        },
+        "net/drops" => json!(drops(daemon).await),
+        "net/flows" => json!(flows(daemon).await),
+        "net/tunnel" => json!(tunnel(daemon)),
+        "alert" => json!(alerts(daemon).await),
+        "gateway/certificates" => json!(gateway_certificates(daemon)),
+        "gateway/stats" => json!(gateway_stats(daemon)),
+        "metrics" => {
+            json!(daemon.channels().map(|channels| metrics::status(
+                &channels.node_context(),
+                channels.problem(Component::Metrics)
+            )))
+        }
+        "ui" => json!(ui(daemon).await),
+        "config" => json!(ConfigResponse {
+            settings: daemon.context.settings.to_vec()
+        }),
+        _ => return None,
+    })
+}
+
+/// Shortly after a start, waits until this node's manager knows the leader and which peers respond. Otherwise
+/// a restart would look like a failure.
+async fn wait_for_settled_manager(daemon: &Daemon) {
+    let settled = async {
+        daemon.wait_for_manager().await;
+        while daemon.manager().is_some_and(|manager| manager.is_starting()) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    if timeout(MANAGER_SETTLE_TIMEOUT, settled).await.is_err() {
+        tracing::debug!("a page did not wait for this node's manager");
+    }
+}
+
+async fn ui(daemon: &Daemon) -> UiStatus {
+    let unknown = |problem| UiStatus {
+        is_served: None,
+        problem: Some(problem),
+    };
+    let Some(manager) = daemon.manager() else {
+        return unknown(NO_MANAGER.to_string());
+    };
+    if let Err(error) = manager.barrier().await {
+        return unknown(chain(&error));
+    }
+    let state = manager.state().borrow().clone();
+    controller::status_json(&state, &daemon.context.ui.borrow())
+}
+
+pub async fn ui_link(daemon: &Daemon, duration: &str, may_change: bool) -> Result<UiLink, ApiError> {
+    let channels = daemon.member_channels()?;
+    let manager = channels.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
+    let state = manager.state().borrow().clone();
+    let ui_status = daemon.context.ui.borrow().clone();
+    let request = (duration, may_change);
+    let now = daemon.context.clock.now_s();
+    let name = controller::host_name(&state, now).await;
+    controller::create_link(
+        &state,
+        &ui_status,
+        (&channels.address, name.as_deref()),
+        request,
+        now,
+    )
+}
+
+/// Rotates the WireGuard keys, and returns whether this call started a rotation. Fails if the node
+/// has no encrypted network.
+pub async fn rekey(daemon: &Daemon) -> Result<bool, ApiError> {
+    let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
+    if !network.tunnel().borrow().up {
+        return Err(errors::error(503, "this node has no encrypted network"));
+    }
+    let begun = network.rotate_keys().await;
+    begun.map_err(|error| errors::error(503, chain(&error)))
+}
+
+/// Subscribes to the observed flows, until the receiver is dropped.
+pub async fn subscribe_flows(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
+    let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
+    let flows = network.flows(daemon.context.clock.clone()).await;
+    flows.map_err(|error| errors::error(503, chain(&error)))
+}
+
+fn tunnel(daemon: &Daemon) -> Tunnel {
+    let Some(channels) = daemon.channels() else {
+        return Tunnel::default();
+    };
+    let network = channels.network();
+    let state = network
+        .map(|network| network.tunnel().borrow().clone())
+        .unwrap_or_default();
+    let assignments = channels.desired.borrow().assignments.clone();
+    let peers = assignments.peers.values().filter_map(|peer| {
+        let tunnel_address = state.addresses.get(&peer.index)?.last()?;
+        Some(TunnelPeer {
+            hostname: peer.hostname.clone(),
+            address: peer.underlay.clone(),
+            tunnel: *tunnel_address,
+        })
+    });
+    let keys = state.keys.iter().map(|key| STANDARD.encode(&key.public_key));
+    Tunnel {
+        up: state.up,
+        error: Some(state.problem.clone()),
+        keys: keys.collect(),
+        peers: peers.collect(),
+    }
+}
+
+/// Adds the health issues of this node's backup and disks. A manager also adds those of the swarm, and
+/// returns the swarm's overview.
+async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
+    found.extend(backup::check().await);
+    let channels = daemon.channels()?;
+    let name = hostname(&channels).unwrap_or_else(|| channels.node_id.clone());
+    let disk = disk_is_full(
+        &channels.node_id,
+        &name,
+        &disks(&daemon.context.host_context()).await,
+    );
+    found.extend(disk.map(|issue| issue.finding));
+    // The state of a manager that has stopped is out of date.
+    let manager = channels
+        .manager()
+        .filter(|manager| manager.halted().borrow().is_none())?;
+    let state = manager.state().borrow().clone();
+    let facts = health::gather_facts(
+        &manager,
+        &state,
+        &mut health::Cache::default(),
+        daemon.context.clock.now_s(),
+    );
+    found.extend(health::to_findings(
+        health::all(&state, &facts),
+        &channels.node_id,
+    ));
+    Some(overview(&state, &facts.reachable_managers))
+}
+
+pub async fn status(daemon: &Daemon) -> Status {
+    wait_for_settled_manager(daemon).await;
+    let mut found = findings::findings(daemon);
+    let engine = match daemon.context.engine.info().await {
+        Ok(info) => {
+            found.extend(engine::check(&info, false));
+            EngineStatus {
+                version: Some(info.description.engine_version),
+                live_restore: Some(info.live_restore),
+                error: None,
+            }
+        }
+        Err(failure) => {
+            // If systemd cannot be queried, report only the Engine's error.
+            let unit_status = unit_status(daemon.context.engine.socket())
+                .await
+                .unwrap_or_default();
+            found.push(engine::unresponsive(&chain(&failure), &unit_status));
+            EngineStatus {
+                error: Some(chain(&failure)),
+                ..EngineStatus::default()
+            }
+        }
+    };
+    let overview = add_health_issues(daemon, &mut found).await;
+    let found = report::sort_and_filter(found, &[]);
+    let state = daemon.state.borrow().clone();
+    let swarm = match state {
+        State::Starting => SwarmStatus::Starting,
+        State::Inactive => SwarmStatus::Inactive,
+        State::Locked(node_id) => SwarmStatus::Locked { node_id },
+        State::Pending(error) | State::Leaving(error) => SwarmStatus::Pending { error },
+        State::Broken(error, _) => SwarmStatus::Broken { error },
+        State::Member(channels) => SwarmStatus::Active(Box::new(member_status(&channels))),
+    };
+    Status {
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        health: health(&found).to_string(),
+        findings: found,
+        overview,
+        engine,
+        swarm,
+        damaged_files: findings::damaged_files(&daemon.context),
+        kept_stores: in_place(|| list_retained(&daemon.context.state_dir)),
+    }
+}
+
+fn hostname(channels: &MemberChannels) -> Option<String> {
+    let desired = channels.desired.borrow();
+    Some(desired.assignments.peers.get(&channels.node_id)?.hostname.clone())
+}
+
+fn member_status(channels: &MemberChannels) -> MemberStatus {
+    let desired = channels.desired.borrow().clone();
+    let session = channels.session_status.borrow().clone();
+    let network = channels.network();
+    let manager = channels.manager();
+    let leader = manager.as_ref().and_then(|m| m.leader().borrow().clone());
+    let role = channels.role_status.borrow().clone();
+    let halted = manager.as_ref().and_then(|m| m.halted().borrow().clone());
+    let network_problems = network.as_ref().map(|n| n.problems().borrow().clone());
+    let mut problems: Vec<String> = network_problems
+        .into_iter()
+        .flatten()
+        .map(|problem| problem.text)
+        .collect();
+    // The clock finding is left out, because `skep status` shows it in a separate row.
+    let findings = warnings::findings(channels)
+        .into_iter()
+        .filter(|finding| finding.id != "clock");
+    problems.extend(findings.map(|finding| finding.to_line()));
+    let peers = desired.assignments.peers.values().map(|peer| PeerSummary {
+        id: peer.node_id.clone(),
+        hostname: peer.hostname.clone(),
+        address: peer.underlay.clone(),
+        index: peer.index,
+        ready: peer.ready,
+    });
+    let is_manager = manager.is_some() || role.is_starting;
+    let swarm = desired.assignments.swarm.as_ref();
+    MemberStatus {
+        role: if is_manager { "manager" } else { "worker" }.to_string(),
+        role_error: role.error,
+        storage_error: channels.problem(Component::Storage).unwrap_or_default(),
+        node_id: channels.node_id.clone(),
+        hostname: hostname(channels),
+        cluster_id: channels.cluster_id.clone(),
+        address: channels.address.clone(),
+        manager_error: halted,
+        manager_notice: manager.as_ref().and_then(|m| m.notice()),
+        level: swarm.map(|swarm| swarm.level),
+        clock: swarm.and_then(|swarm| clock_skew::format_skew(swarm.clock_ahead_s)),
+        leader: leader.as_ref().map(|leader| leader.address.clone()),
+        leader_name: leader
+            .and_then(|leader| Some(desired.assignments.peers.get(&leader.node_id)?.hostname.clone())),
+        session: SessionStatus {
+            manager: session.manager,
+            error: session.last_error,
+        },
+        managers: managers(channels)
+            .into_iter()
+            .map(|(_, address)| address)
+            .collect(),
+        assignments: AssignmentStatus {
+            index: desired.index,
+            complete: desired.complete,
+            items: desired.assignments.len(),
+        },
+        network: NetworkStatus {
+            applied: network.as_ref().map(|n| *n.applied().borrow()),
+            error: channels.problem(Component::NetworkStart).unwrap_or_default(),
+            problems,
+        },
+        nodes: peers.collect(),
+        tasks: tasks(channels),
+    }
+}
+
+fn tasks(channels: &MemberChannels) -> Vec<TaskSummary> {
+    let desired = channels.desired.borrow().clone();
+    let statuses = channels.statuses.borrow().clone();
+    let name = |state: i32| {
+        TaskState::try_from(state)
+            .map(|s| format!("{s:?}").to_lowercase())
+            .unwrap_or_default()
+    };
+    let row = |task: &skep_model::TaskAssignment| {
+        let reported = statuses.get(&task.id);
+        let state = reported.map_or(0, |s| s.state).max(task.observed_state);
+        TaskSummary {
+            id: task.id.clone(),
+            name: format!(
+                "{}.{}",
+                task.service.name,
+                task.slot_or_node_id(&channels.node_id)
+            ),
+            desired: name(task.desired_state),
+            state: name(state),
+            error: reported.map(|s| s.err.clone()).unwrap_or_default(),
+        }
+    };
+    desired.assignments.tasks.values().map(row).collect()
+}
+
+pub fn ingress(daemon: &Daemon) -> IngressStatus {
+    let Some(channels) = daemon.channels() else {
+        return IngressStatus::default();
+    };
+    let assignments = channels.desired.borrow().assignments.clone();
+    let network = channels.network();
+    let (local_ingress, lease_status) = network
+        .map(|network| {
+            (
+                network.local_ingress(),
+                network.floating_ip_owners().borrow().clone(),
+            )
+        })
+        .unwrap_or_default();
+    IngressStatus {
+        addresses: status_rows(&assignments, &local_ingress.placements, &lease_status),
+    }
+}
+
+async fn alerts(daemon: &Daemon) -> Fallible<alerts::core::status::AlertStatus> {
+    let Some(manager) = daemon.manager() else {
+        return Fallible::error(NO_MANAGER);
+    };
+    match alerts::list(&manager, daemon.context.clock.now_s()).await {
+        Ok(status) => Fallible::Ok(status),
+        Err(error) => Fallible::error(chain(&error)),
+    }
+}
+
+pub async fn test_alert(daemon: &Daemon) -> Result<AlertTest, ApiError> {
+    let channels = daemon.channels();
+    let manager = channels
+        .as_ref()
+        .and_then(|channels| Some((channels, channels.manager()?)));
+    let (channels, manager) = manager.ok_or_else(|| errors::error(503, NO_MANAGER))?;
+    alerts::send_test(&manager, &channels.node_id).await
+}
+
+fn gateway_certificates(daemon: &Daemon) -> Fallible<certificates::CertificateList> {
+    let Some(manager) = daemon.manager() else {
+        return Fallible::error(NO_MANAGER);
+    };
+    let state = manager.state().borrow().clone();
+    Fallible::Ok(certificates(&state, daemon.context.clock.now_s()))
+}
+
+fn gateway_stats(daemon: &Daemon) -> Fallible<Vec<stats::Row>> {
+    match (daemon.network(), monotonic()) {
+        (Some(network), Ok(now)) => Fallible::Ok(network.gateway_counters().borrow().rows(now)),
+        (None, _) => Fallible::error(NOT_UP),
+        (_, Err(error)) => Fallible::error(format!("cannot read the clock: {error}")),
+    }
+}
+
+async fn drops(daemon: &Daemon) -> Drops {
+    let failed = |error| Drops {
+        drops: Vec::new(),
+        error: Some(error),
+    };
+    let Some(network) = daemon.network() else {
+        return failed(NOT_UP.to_string());
+    };
+    let row = |(reason, packets): (DropReason, u64)| DropCount {
+        reason: format!("{reason:?}"),
+        packets,
+        meaning: reason.text().to_string(),
+    };
+    match network.drops().await {
+        Ok(drops) => Drops {
+            drops: drops.into_iter().map(row).collect(),
+            error: None,
+        },
+        Err(failure) => failed(chain(&failure)),
+    }
+}
+
+async fn flows(daemon: &Daemon) -> FlowTables {
+    let failed = |error| FlowTables {
+        tables: Vec::new(),
+        error: Some(error),
+    };
+    let Some(network) = daemon.network() else {
+        return failed(NOT_UP.to_string());
+    };
+    let row = |name: &str, table: TableUsage| FlowTable {
+        table: name.to_string(),
+        used: table.used,
+        limit: table.limit,
+        bytes: table.bytes,
+    };
+    match network.flow_usage().await {
+        Ok(usage) => FlowTables {
+            tables: vec![
+                row("established", usage.established),
+                row("half-open", usage.half_open),
+            ],
+            error: None,
+        },
+        Err(failure) => failed(chain(&failure)),
+    }
+}

@@ -1,0 +1,80 @@
+//! Notifies the managers when the labels or plugins of this node's Docker Engine change. Sets how often the
+//! node polls the Engine and looks for new volume drivers. `agent/docker/src/engine.rs` defines what is
+//! reported.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use skep_common::blocking::blocking;
+use skep_common::watch_channel::publish;
+use skep_docker::engine::{Engine, EngineError};
+use skep_host::error_format::chain;
+use skep_host::io::system;
+use skep_model::NodeDescription;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The Engine's info is refreshed this often, regardless of events. Each request makes the Engine start two
+/// processes.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the Engine's plugin directories are polled. Plugins that register through a file cause no event.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs until it is dropped. The task that connects to the Engine publishes the first description.
+pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescription>>) {
+    let mut description_rx = description.subscribe();
+    let mut known_drivers = BTreeSet::new();
+    loop {
+        // This task holds a sender, so the channel stays open.
+        let is_up = description_rx.wait_for(Option::is_some).await.is_ok();
+        description_rx.mark_unchanged();
+        if !is_up {
+            return;
+        }
+        if let Err(error) = watch_engine(&engine, &description, &mut description_rx, &mut known_drivers).await
+        {
+            tracing::debug!(error = %chain(&error), "describe this node");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Refreshes the description until the connection to the Engine is lost or reestablished.
+async fn watch_engine(
+    engine: &Engine,
+    description: &watch::Sender<Option<NodeDescription>>,
+    description_rx: &mut watch::Receiver<Option<NodeDescription>>,
+    known_drivers: &mut BTreeSet<String>,
+) -> Result<(), EngineError> {
+    // The Engine is busy right after its start.
+    tokio::time::sleep(POLL_INTERVAL).await;
+    // An Engine that has just started has not loaded any volume driver yet.
+    known_drivers.clear();
+    let mut changes = std::pin::pin!(engine.daemon_events()?);
+    let mut due = Instant::now() + REFRESH_INTERVAL;
+    loop {
+        let drivers = blocking(system::plugin_files).await;
+        let is_new = drivers != *known_drivers;
+        if is_new {
+            engine.discover_volume_drivers().await?;
+            *known_drivers = drivers;
+        }
+        if is_new || due <= Instant::now() {
+            publish(description, Some(engine.info().await?.description));
+            description_rx.mark_unchanged();
+            due = Instant::now() + REFRESH_INTERVAL;
+        }
+        tokio::select! {
+            change = changes.next() => match change {
+                Some(change) => {
+                    change?;
+                    due = Instant::now();
+                }
+                None => return Ok(()),
+            },
+            Ok(()) = description_rx.changed() => return Ok(()),
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Determines which local volumes a task uses, finds their records, and lists the nodes that the task must
+//! avoid during a move or a restore. Also decides when a constraint is ignored in favor of moved data
+//! (`skep.volume.unpin`). `volume/moves.rs` decides what can be moved.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use super::bind_mounts;
+use crate::state::*;
+use crate::template::{TemplateValues, expand};
+use crate::{constraint, placement_labels};
+
+/// Returns the service's current labels. If the service was removed, returns the labels that it had when the
+/// task was created.
+fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
+    let service = state.services.get(&task.service_id);
+    service.map_or(&task.service.labels, |service| &service.spec.labels)
+}
+
+/// Returns the directories that the task mounts and that are listed in the label `skep.volume.folders`.
+pub fn labelled_dirs<'a>(state: &'a ClusterState, task: &'a Task) -> impl Iterator<Item = &'a str> {
+    let is_bound =
+        |dir: &str| bind_mounts::bind_sources(&task.spec).any(|source| bind_mounts::is_within(source, dir));
+    bind_mounts::from_labels(labels_of(state, task)).filter(move |dir| is_bound(dir))
+}
+
+/// The task's mounts of named local volumes. Their sources may be templates.
+pub fn local_mounts(task: &Task) -> impl Iterator<Item = &Mount> {
+    let mounts = task.spec.container.mounts.iter();
+    mounts.filter(|mount| placement_labels::is_local_volume(mount))
+}
+
+/// Returns the names of the task's local volumes, with templates expanded. Includes the directories in the
+/// label `skep.volume.folders`.
+pub fn task_volumes(state: &ClusterState, task: &Task) -> BTreeSet<String> {
+    let named = local_mounts(task).map(|mount| expanded(state, task, &mount.source));
+    named
+        .chain(labelled_dirs(state, task).map(str::to_string))
+        .collect()
+}
+
+/// The volumes from [`task_volumes`] that the task may write to.
+pub fn written_by(state: &ClusterState, task: &Task) -> BTreeSet<String> {
+    let named = local_mounts(task).filter(|mount| !mount.read_only);
+    let is_written = |dir: &&str| {
+        let mut mounts = task.spec.container.mounts.iter();
+        mounts.any(|mount| !mount.read_only && bind_mounts::is_within(&mount.source, dir))
+    };
+    let dirs = labelled_dirs(state, task).filter(is_written).map(str::to_string);
+    named
+        .map(|mount| expanded(state, task, &mount.source))
+        .chain(dirs)
+        .collect()
+}
+
+/// Whether the task uses one of these volumes, on any node. A bind mount counts even without the label
+/// `skep.volume.folders`, because a deployment may remove the label in the middle of a move.
+pub fn uses(state: &ClusterState, task: &Task, volumes: &[String]) -> bool {
+    let is_moved = |source: &str| volumes.iter().any(|dir| bind_mounts::is_within(source, dir));
+    task_volumes(state, task)
+        .iter()
+        .any(|volume| volumes.contains(volume))
+        || bind_mounts::bind_sources(&task.spec).any(is_moved)
+}
+
+/// Whether the volume's name depends on the node, or differs for each new task.
+pub fn has_variable_name(mount: &Mount) -> bool {
+    let mut fields = [".Node", ".Task.ID", ".Task.Name"].into_iter();
+    mount.source.contains("{{") && fields.any(|field| mount.source.contains(field))
+}
+
+/// Whether each new task gets a different volume.
+pub fn is_named_after_task(mount: &Mount) -> bool {
+    has_variable_name(mount)
+        && [".Task.ID", ".Task.Name"]
+            .iter()
+            .any(|field| mount.source.contains(field))
+}
+
+/// Returns the task's slot in the format of [`VolumeRecord::users`].
+pub fn user_of(task: &Task) -> String {
+    format!("{}.{}", task.service.name, task.slot)
+}
+
+/// Returns the record of the volume with this name on the node.
+pub fn record<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
+    let mut records = state.volumes.by(By::Node, node_id).map(|record| &**record);
+    records.find(|record| record.node_id == node_id && record.name == name)
+}
+
+/// The volumes of this name on all nodes.
+pub fn named<'a>(state: &'a ClusterState, name: &str) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+    state.volumes.by(By::Name, name).map(|record| &**record)
+}
+
+/// Returns the volumes whose [`VolumeRecord::users`] include `user`.
+pub fn used_by<'a>(state: &'a ClusterState, user: &str) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+    state.volumes.by(By::Service, user).map(|record| &**record)
+}
+
+/// Returns the node with the data of the volume `name`. Returns `None` unless exactly one volume of this name
+/// has data.
+pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
+    let with_data = named(state, name).filter(|record| record.has_data());
+    let mut nodes = with_data.filter_map(|record| state.nodes.get(&record.node_id));
+    nodes
+        .next()
+        .filter(|_| nodes.next().is_none())
+        .map(|node| &**node)
+}
+
+/// Whether the task may only run on the node that has its data. A task that only reads its volumes leaves no
+/// data behind. Such a task is tied to a node only if it has the label `skep.volume.affinity`, or if it
+/// shares a volume that has a record.
+pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let writes =
+        || local_mounts(task).any(|mount| !mount.read_only) || labelled_dirs(state, task).next().is_some();
+    let shares =
+        || used_by(state, &user_of(task)).any(|record| task_volumes(state, task).contains(&record.name));
+    let is_requested = service.spec.labels.contains_key(placement_labels::AFFINITY_LABEL);
+    placement_labels::stays_with_data(service) && (is_requested || writes() || shares())
+}
+
+/// Whether to accept a node's report that the task's data is not stored on that node. Such reports are needed
+/// because an `external` volume on NFS or with a plugin looks local in the spec. They are ignored if the task
+/// has the label `skep.volume.affinity`, or mounts a directory in `skep.volume.folders`.
+pub fn may_be_elsewhere(state: &ClusterState, task: &Task) -> bool {
+    !labels_of(state, task).contains_key(placement_labels::AFFINITY_LABEL)
+        && labelled_dirs(state, task).next().is_none()
+}
+
+/// The source of a mount, with its templates expanded.
+pub fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
+    if !source.contains("{{") {
+        return source.to_string();
+    }
+    let node_id = if task.node_id.is_empty() {
+        &task.volume_node
+    } else {
+        &task.node_id
+    };
+    let name = task_name(task);
+    let values = TemplateValues {
+        service_id: &task.service_id,
+        service_name: &task.service.name,
+        service_labels: Some(&task.service.labels),
+        node_id,
+        node_hostname: state.nodes.get(node_id).map_or("", |node| node_name(node)),
+        task_id: &task.id,
+        task_name: &name,
+        task_slot: if task.slot == 0 {
+            node_id.clone()
+        } else {
+            task.slot.to_string()
+        },
+        ..TemplateValues::default()
+    };
+    // If the template fails, use the unexpanded text. The node rejects such a task, so the text matches no
+    // volume in use.
+    expand(source, &values, None).unwrap_or_else(|_| source.to_string())
+}
+
+/// The id of the node that has the data of the task's local volumes; empty if the task's slot has no data on
+/// a node.
+pub fn node_with_data(task: &Task) -> &String {
+    static NO_NODE: String = String::new();
+    if task.is_data_elsewhere {
+        &NO_NODE
+    } else if task.ran_at != 0 && !task.is_data_moved {
+        &task.node_id
+    } else {
+        &task.volume_node
+    }
+}
+
+/// Whether the task's container may exist on its node, and may run there.
+pub fn is_live(task: &Task) -> bool {
+    is_assigned(task) && !has_ended(task)
+}
+
+/// Returns the tasks that may still write to the data on the move's source node.
+pub fn writers<'a>(state: &'a ClusterState, volume_move: &'a VolumeMove) -> impl Iterator<Item = &'a Task> {
+    live_users(state, &volume_move.from, &volume_move.volumes)
+}
+
+/// The tasks whose containers may use one of these volumes on the node.
+pub fn live_users<'a>(
+    state: &'a ClusterState,
+    node_id: &'a str,
+    volumes: &'a [String],
+) -> impl Iterator<Item = &'a Task> {
+    let tasks = state.tasks.by(By::LiveOn, node_id).map(|task| &**task);
+    tasks.filter(move |task| uses(state, task, volumes))
+}
+
+/// Describes the backup, restore or restore test that is running on one of these volumes on the node, if any.
+pub fn describe_active_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
+    state.volume_jobs.values().find_map(|job| {
+        let volume = job.first_shared_volume(node_id, volumes)?;
+        let kind = job.kind().as_str();
+        Some(format!(
+            "a {kind} of {volume} is under way: wait for it ('skep volume jobs'), or end it ('skep volume cancel {volume}')"
+        ))
+    })
+}
+
+/// Returns the restore jobs in the swap phase, whose tasks must be stopped.
+pub fn swapping_jobs(state: &ClusterState) -> impl Iterator<Item = &VolumeJob> {
+    let jobs = state.volume_jobs.values().map(|job| &**job);
+    jobs.filter(|job| job.phase() == VolumeJobPhase::Swapping)
+}
+
+/// Whether a move is stopping the task.
+pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
+    let mut moves = state.volume_moves.values();
+    moves.any(|volume_move| {
+        volume_move.phase() == MovePhase::Stopping
+            && volume_move.from == task.node_id
+            && uses(state, task, &volume_move.volumes)
+    })
+}
+
+/// Returns those of the task's volumes whose names are not used by any other task of its service.
+pub fn exclusive_volumes(state: &ClusterState, task: &Task) -> BTreeSet<String> {
+    let Some(service) = state.services.get(&task.service_id).filter(|_| !task.preassigned) else {
+        return BTreeSet::new();
+    };
+    let is_single_replica = replicas_of(&service.spec) <= 1;
+    let exclusive = local_mounts(task).filter(|mount| {
+        !has_variable_name(mount) && (is_single_replica || mount.source.contains(".Task.Slot"))
+    });
+    let named = exclusive.map(|mount| expanded(state, task, &mount.source));
+    named
+        .chain(
+            labelled_dirs(state, task)
+                .filter(|_| is_single_replica)
+                .map(str::to_string),
+        )
+        .collect()
+}
+
+/// A node that must not run a task, and why.
+pub struct NodeExclusion {
+    pub node_id: String,
+    /// The user-facing reason.
+    pub reason: String,
+}
+
+/// Returns the nodes on which the task would find partial or stale data.
+///
+/// Both nodes of a move are excluded from the moment its tasks stop until its outcome is decided. After that,
+/// the node with the invalid copy stays excluded until it reports that the copy has been set aside or
+/// removed. A node is also excluded while a restore swaps the task's data there.
+pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
+    let mut exclusions = Vec::new();
+    let mut exclude = |node_id: &String, text: String| {
+        let node_id = node_id.clone();
+        exclusions.push(NodeExclusion {
+            node_id,
+            reason: text,
+        });
+    };
+    for volume_move in state.volume_moves.values() {
+        let (source, target) = match volume_move.phase() {
+            MovePhase::Waiting => (false, false),
+            MovePhase::Copying => (false, true),
+            MovePhase::Stopping | MovePhase::Sending => (true, true),
+            MovePhase::Moved => (!volume_move.source.is_done, false),
+            MovePhase::Failed => (false, !volume_move.target.is_done),
+        };
+        if !(source || target) || !uses(state, task, &volume_move.volumes) {
+            continue;
+        }
+        let from = state.name_of_node(&volume_move.from);
+        let to = state.name_of_node(&volume_move.to);
+        let text = format!(
+            "waiting for the move of {} from {from} to {to}",
+            volume_move.volumes.join(", ")
+        );
+        for (node_id, _) in [(&volume_move.from, source), (&volume_move.to, target)]
+            .iter()
+            .filter(|(_, is_excluded)| *is_excluded)
+        {
+            exclude(node_id, text.clone());
+        }
+    }
+    for job in swapping_jobs(state).filter(|job| uses(state, task, &job.volumes)) {
+        let volumes = job.volumes.join(", ");
+        let node = state.name_of_node(&job.node_id);
+        exclude(
+            &job.node_id,
+            format!("waiting for the restore of {volumes} on {node}"),
+        );
+    }
+    exclusions
+}
+
+/// Whether the task may run on the node with its data although that node does not meet all `constraints`.
+/// This requires the label `skep.volume.unpin`, and every unmet constraint must be one that names a single
+/// node.
+pub fn is_unpinned(
+    state: &ClusterState,
+    task: &Task,
+    constraints: &[constraint::Constraint],
+    node: &Node,
+) -> bool {
+    let label = labels_of(state, task).get(placement_labels::UNPIN_LABEL);
+    label.is_some_and(|value| value == "true")
+        && constraints.iter().all(|rule| rule.is_pin() || rule.is_met(node))
+}

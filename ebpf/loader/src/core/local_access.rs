@@ -1,0 +1,135 @@
+//! Lists the addresses, besides loopback, at which a node's own processes can reach published ports. These
+//! are the node's addresses and all floating IPs. `ebpf/programs/src/sockets.rs` decides which
+//! connections are redirected.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use skep_ebpf_common::{Address, LocalAddressValue, PLACEHOLDERS, PLACEHOLDERS_COUNT, published};
+
+use crate::core::map_contents::address;
+use crate::tables::{IngressEntry, Tables};
+
+/// Assigns a placeholder to each dedicated floating IP. A placeholder is a link-local address that stands for
+/// the floating IP in the node's own traffic.
+///
+/// Nodes with the same floating IPs compute the same result. Adding one changes an existing placeholder only
+/// on a hash collision.
+pub fn placeholders(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
+    let dedicated: BTreeSet<IpAddr> = ingress
+        .iter()
+        .filter(|entry| entry.dedicated)
+        .map(|entry| entry.address)
+        .collect();
+    let mut taken = BTreeSet::new();
+    let mut found = BTreeMap::new();
+    for address in dedicated {
+        // Fibonacci hashing gives adjacent addresses very different hashes.
+        let hash = u32::from_be(self::address(address).words_be[3]).wrapping_mul(0x9e37_79b1);
+        let slots = (0..PLACEHOLDERS_COUNT).map(|step| hash.wrapping_add(step) % PLACEHOLDERS_COUNT);
+        // If no placeholder is free, local sockets reach the address like that of any other host.
+        if let Some(slot) = slots.into_iter().find(|slot| taken.insert(*slot)) {
+            let placeholder = u32::from(Ipv4Addr::from(PLACEHOLDERS)) + slot;
+            found.insert(address, Ipv4Addr::from(placeholder));
+        }
+    }
+    found
+}
+
+/// Lists the addresses of all the node's interfaces, and all floating IPs. IPv6 addresses count only
+/// while the routing mesh accepts IPv6 clients.
+pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, LocalAddressValue> {
+    let uplinks = tables.uplinks.iter().flat_map(|uplink| {
+        let outside = u32::from(!uplink.is_secondary);
+        uplink.addresses.iter().map(move |found| (found, outside))
+    });
+    let placeholders = placeholders(&tables.ingress);
+    let shared = tables.ingress.iter().map(|entry| (&entry.address, 1));
+    let others = tables.other_addresses.iter().map(|other| (other, 0));
+    let has_ipv6 = tables
+        .published_v6
+        .iter()
+        .any(|entry| entry.flags & published::HOST == 0);
+    others
+        .chain(uplinks)
+        .chain(shared)
+        .filter(|(found, _)| found.is_ipv4() || has_ipv6)
+        .map(|(found, outside)| {
+            let placeholder = placeholders.get(found).unwrap_or(&mesh);
+            let placeholder_be = u32::from_ne_bytes(placeholder.octets());
+            (
+                address(*found),
+                LocalAddressValue {
+                    placeholder_be,
+                    outside,
+                },
+            )
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use skep_ebpf_common::is_placeholder;
+
+    use crate::tables::{IngressEntry, UplinkEntry};
+
+    #[test]
+    fn all_addresses_lead_to_the_mesh_and_dedicated_ones_to_their_own() {
+        let mesh = Ipv4Addr::new(169, 254, 1, 1);
+        let ip = |last| IpAddr::from([192, 0, 2, last]);
+        let ingress = |last, dedicated| IngressEntry {
+            address: ip(last),
+            ifindex: 2,
+            dedicated,
+        };
+        let tables = Tables {
+            uplinks: vec![UplinkEntry {
+                ifindex: 2,
+                // The active node has the floating IPs among its own addresses.
+                addresses: vec![ip(1), ip(50), ip(51)],
+                ..UplinkEntry::default()
+            }],
+            other_addresses: vec![IpAddr::from([172, 17, 0, 1]), "fd00::1".parse().unwrap()],
+            ingress: vec![ingress(50, false), ingress(51, true), ingress(52, false)],
+            ..Tables::default()
+        };
+        let found = local_addresses(&tables, mesh);
+        let dedicated = placeholders(&tables.ingress);
+        assert_eq!(dedicated.keys().collect::<Vec<_>>(), [&ip(51)]);
+        assert_eq!(
+            found[&address(ip(51))].placeholder_be.to_ne_bytes(),
+            dedicated[&ip(51)].octets()
+        );
+        let expected = [ip(1), ip(50), ip(52), IpAddr::from([172, 17, 0, 1])].map(address);
+        assert_eq!(found.len(), expected.len() + 1);
+        for address in expected {
+            assert_eq!(found[&address].placeholder_be.to_ne_bytes(), mesh.octets());
+            let bridge = address == expected[3];
+            assert_eq!(found[&address].outside, u32::from(!bridge));
+        }
+    }
+
+    proptest! {
+        /// Placeholders are unique, are within the range, and do not depend on the order of the entries.
+        #[test]
+        fn placeholders_are_distinct(addresses in proptest::collection::btree_set(any::<u32>(), 0..600)) {
+            let entry = |address: &u32| IngressEntry {
+                address: IpAddr::V4(Ipv4Addr::from(*address)),
+                ifindex: 0,
+                dedicated: true,
+            };
+            let forward: Vec<IngressEntry> = addresses.iter().map(entry).collect();
+            let backward: Vec<IngressEntry> = addresses.iter().rev().map(entry).collect();
+            let found = placeholders(&forward);
+            prop_assert_eq!(&found, &placeholders(&backward));
+            let distinct: BTreeSet<&Ipv4Addr> = found.values().collect();
+            prop_assert_eq!(distinct.len(), addresses.len().min(PLACEHOLDERS_COUNT as usize));
+            for placeholder in distinct {
+                prop_assert!(is_placeholder(u32::from_ne_bytes(placeholder.octets())));
+            }
+        }
+    }
+}

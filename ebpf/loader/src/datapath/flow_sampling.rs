@@ -1,0 +1,168 @@
+//! Samples the flows on this node while `skep flows` runs. Loads the sampling programs, reads their samples,
+//! and removes the programs again. `ebpf/programs/src/bin/datapath/watch.rs` decides which packets are
+//! sampled.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Weak};
+
+use aya::Ebpf;
+use aya::maps::{Array, Map, MapData, MapError, ProgramArray, RingBuf};
+use skep_common::chain;
+use skep_ebpf_common::{Address, DropReason, Sample, WATCH_V4, WATCH_V6};
+
+use super::{Datapath, DatapathError};
+use crate::io::program_loader;
+use crate::io::raw_map::from_bytes;
+use crate::io::table::{MapsError, is_absent};
+
+const WATCH: &str = "WATCH";
+const SAMPLES: &str = "SAMPLES";
+const WINDOW: &str = "PIECE";
+
+/// A sample of one connection's packets in one direction.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FlowSample {
+    /// Source and destination before translation. `None` if the packet was dropped before its headers were
+    /// parsed.
+    pub endpoints: Option<(SocketAddr, SocketAddr)>,
+    /// The task that was chosen for a virtual IP or a published port.
+    pub task: Option<SocketAddr>,
+    /// The network's VNI, or 0 if it is unknown.
+    pub network: u32,
+    /// The receiving interface.
+    pub ifindex: u32,
+    /// The index of the entry node, if the packets are for a published port.
+    pub entry: u32,
+    /// Number of the IP protocol.
+    pub protocol: u8,
+    pub dropped: Option<DropReason>,
+    /// Whether the packets are TCP resets that mean "connection refused".
+    pub refuses: bool,
+    pub packets: u64,
+    pub bytes: u64,
+}
+
+/// A guard that keeps packet sampling enabled. Dropping the guard stops the sampling.
+pub struct Watch {
+    programs: ProgramArray<MapData>,
+    samples: RingBuf<MapData>,
+    /// The number of the sampling window. Each read starts a new window, whose first packets are all
+    /// reported.
+    window: Array<MapData, u32>,
+    alive_token: Weak<()>,
+}
+
+impl std::fmt::Debug for Watch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Watch").finish_non_exhaustive()
+    }
+}
+
+impl Datapath {
+    /// Starts sampling. Only one watch may exist at a time, because all watches would consume the same ring
+    /// buffer.
+    ///
+    /// # Errors
+    /// When the kernel refuses the programs.
+    pub fn watch(&mut self) -> Result<Watch, DatapathError> {
+        let programs = duplicate_handle(&self.object, WATCH)?.try_into();
+        let mut programs: ProgramArray<MapData> = programs.map_err(|source| open(WATCH, source))?;
+        let samples = duplicate_handle(&self.object, SAMPLES)?.try_into();
+        let mut samples: RingBuf<MapData> = samples.map_err(|source| open(SAMPLES, source))?;
+        // Discard the unread samples of the previous watch.
+        while samples.next().is_some() {}
+        let window = duplicate_handle(&self.object, WINDOW)?.try_into();
+        let window = window.map_err(|source| open(WINDOW, source))?;
+        program_loader::load_into_slot(&mut self.object, "watch", WATCH_V4, &mut programs)?;
+        let watch = Watch {
+            programs,
+            samples,
+            window,
+            alive_token: Arc::downgrade(&self.alive_token),
+        };
+        // From here on, an error drops `watch`, which stops the sampling.
+        let mut programs = duplicate_handle(&self.object, WATCH)?
+            .try_into()
+            .map_err(|source| open(WATCH, source))?;
+        program_loader::load_into_slot(&mut self.object, "watch_v6", WATCH_V6, &mut programs)?;
+        Ok(watch)
+    }
+}
+
+/// Opens another handle to a map, for the watch to own.
+fn duplicate_handle(object: &Ebpf, name: &'static str) -> Result<Map, DatapathError> {
+    let map = object.map(name).ok_or(MapsError::Missing(name))?;
+    let reopen = |data: &MapData| {
+        let found = data.info().and_then(|info| MapData::from_id(info.id()));
+        found.map_err(|source| open(name, source))
+    };
+    match map {
+        Map::ProgramArray(data) => Ok(Map::ProgramArray(reopen(data)?)),
+        Map::RingBuf(data) => Ok(Map::RingBuf(reopen(data)?)),
+        Map::Array(data) => Ok(Map::Array(reopen(data)?)),
+        _ => Err(MapsError::Missing(name).into()),
+    }
+}
+
+fn open(map: &'static str, source: MapError) -> DatapathError {
+    MapsError::Open { map, source }.into()
+}
+
+impl Watch {
+    /// Whether the data plane was closed or reopened. Drop this watch before starting another, because both
+    /// may use the same program slots.
+    pub fn is_stale(&self) -> bool {
+        self.alive_token.strong_count() == 0
+    }
+
+    /// Calls `each` for every sample since the last read.
+    ///
+    /// # Errors
+    /// When the next sampling window cannot be started. The programs then report fewer packets.
+    pub fn read(&mut self, mut each: impl FnMut(FlowSample)) -> Result<(), DatapathError> {
+        let window = self.window.get(&0, 0);
+        let window = window.map_err(|source| MapsError::Read { map: WINDOW, source })?;
+        let begun = self.window.set(0, window.wrapping_add(1), 0);
+        begun.map_err(|source| MapsError::Write { map: WINDOW, source })?;
+        while let Some(record) = self.samples.next() {
+            each(decode(&from_bytes(&record)));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        for slot in [WATCH_V4, WATCH_V6] {
+            match self.programs.clear_index(&slot) {
+                Ok(()) => {}
+                Err(error) if is_absent(&error) => {}
+                Err(error) => tracing::warn!(error = %chain(&error), "cannot stop packet sampling"),
+            }
+        }
+    }
+}
+
+fn decode(sample: &Sample) -> FlowSample {
+    let end = |address: Address, port_be: u16| SocketAddr::new(ip(address), u16::from_be(port_be));
+    let non_zero = |address: Address| (!address.is_none()).then_some(address);
+    FlowSample {
+        endpoints: non_zero(sample.source).map(|source| {
+            let destination = end(sample.destination, sample.destination_port_be);
+            (end(source, sample.source_port_be), destination)
+        }),
+        task: non_zero(sample.task).map(|task| end(task, sample.task_port_be)),
+        network: sample.network,
+        ifindex: sample.ifindex,
+        entry: sample.entry,
+        protocol: sample.protocol,
+        dropped: DropReason::from_number(u32::from(sample.dropped)),
+        refuses: sample.refuses != 0,
+        packets: sample.packets.into(),
+        bytes: sample.bytes.into(),
+    }
+}
+
+fn ip(address: Address) -> IpAddr {
+    IpAddr::from(address.to_bytes()).to_canonical()
+}

@@ -1,0 +1,299 @@
+//! Decides what a node sends to its peers, and builds the packets. Changes are sent immediately and repeated.
+//! Everything else is sent at regular intervals. `detector.rs` decides which nodes are dead, and `lease.rs`
+//! decides which node holds a floating IP.
+//!
+//! This file combines all of a node's probe logic, with one clock and one outbox.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::detector::{FailureDetector, INTERVAL};
+use super::ended_tasks::Withdrawn;
+use super::lease::{Context, Environment, Leases};
+use super::lease_status::LeaseStatus;
+use super::message::part::MAX_NODES;
+use super::message::{MAX_PARTS_LEN, Message, Part};
+use super::path_fault::Silence;
+use super::probe_spec::ProbeSpec;
+
+/// How often the full state is sent to all peers, even without changes.
+const BROADCAST_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of probe rounds in which a change is repeated after it was first sent.
+const REPEATS: u8 = 3;
+
+/// A change that the caller must handle at once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    Mark {
+        node: u32,
+        alive: bool,
+    },
+    /// The status of a floating IP's lease has changed. If this node is the holder, `own_until` is the end of
+    /// its lease.
+    Lease {
+        index: u32,
+        status: LeaseStatus,
+        own_until: Option<Duration>,
+    },
+    Withdrawn,
+}
+
+#[derive(Debug)]
+pub struct Node {
+    detector: FailureDetector,
+    leases: Leases,
+    withdrawn: Withdrawn,
+    marks: BTreeMap<u32, bool>,
+    /// The last announced term of each address that this node holds.
+    announced: BTreeMap<u32, u64>,
+    next_round: Duration,
+    next_broadcast: Duration,
+    repeats: u8,
+    /// The parts to send, by receiver. A datagram without parts still counts as a probe.
+    outbox: BTreeMap<u32, Vec<Part>>,
+    events: Vec<Event>,
+}
+
+impl Node {
+    /// Creates a node's state. `boot` is a random, nonzero ID for this run of the agent.
+    pub fn new(index: u32, boot: u64, now: Duration) -> Self {
+        Self {
+            detector: FailureDetector::new(index, boot, now),
+            leases: Leases::new(index, now),
+            withdrawn: Withdrawn::default(),
+            marks: BTreeMap::new(),
+            announced: BTreeMap::new(),
+            next_round: now,
+            next_broadcast: now,
+            repeats: 0,
+            outbox: BTreeMap::new(),
+            events: Vec::new(),
+        }
+    }
+
+    /// Applies a new configuration.
+    pub fn configure(&mut self, watched: &ProbeSpec, now: Duration) {
+        let peers: BTreeSet<u32> = watched.peers.iter().map(|peer| peer.index).collect();
+        self.detector.set_peers(&peers, now);
+        self.leases.set(&watched.leases, now);
+        self.repeats = REPEATS;
+        self.next_round = now;
+        if self.withdrawn.set(&watched.withdrawn) {
+            self.next_broadcast = now;
+        }
+        if self.withdrawn.retain(&peers) {
+            self.events.push(Event::Withdrawn);
+        }
+    }
+
+    /// Handles an authenticated datagram.
+    pub fn receive(&mut self, message: &Message, now: Duration, environment: &mut dyn Environment) {
+        let envelope = &message.envelope;
+        let is_fresh = self.detector.receive(envelope, now);
+        if self.detector.needs_immediate_reply(envelope, now) {
+            self.outbox.entry(envelope.sender).or_default();
+        }
+        if !is_fresh {
+            return;
+        }
+        for part in &message.parts {
+            match part {
+                Part::Suspected(suspected) => self.detector.report(envelope.sender, suspected, now),
+                Part::Withdrawn { .. } => {
+                    if self.withdrawn.receive(envelope.sender, envelope.boot, part) {
+                        self.events.push(Event::Withdrawn);
+                    }
+                }
+                _ => {
+                    let detector = &self.detector;
+                    let mut context = Context {
+                        now,
+                        detector,
+                        environment,
+                    };
+                    self.leases.receive(envelope.sender, part, &mut context);
+                }
+            }
+        }
+    }
+
+    /// Runs the actions that are due. Pass all pending datagrams to [`Node::receive`] first.
+    pub fn poll(&mut self, now: Duration, environment: &mut dyn Environment) {
+        let suspects_changed = self.detector.poll(now);
+        let detector = &self.detector;
+        self.leases.poll(&mut Context {
+            now,
+            detector,
+            environment,
+        });
+        for (index, held, own_until) in self.leases.take_changed() {
+            self.events.push(Event::Lease {
+                index,
+                status: held,
+                own_until,
+            });
+        }
+        self.update_marks();
+        for (to, part) in self.leases.take_outbox() {
+            self.outbox.entry(to).or_default().push(part);
+        }
+        self.send_due(suspects_changed, now);
+    }
+
+    fn update_marks(&mut self) {
+        let marks = self.detector.alive();
+        for (&node, &alive) in &marks {
+            // A new peer starts as alive, which needs no event.
+            if self.marks.get(&node).copied().unwrap_or(true) != alive {
+                self.events.push(Event::Mark { node, alive });
+            }
+        }
+        for (&node, _) in self
+            .marks
+            .iter()
+            .filter(|(node, alive)| !**alive && !marks.contains_key(node))
+        {
+            self.events.push(Event::Mark { node, alive: true });
+        }
+        self.marks = marks;
+    }
+
+    /// Queues the probes and broadcasts that are due.
+    fn send_due(&mut self, suspects_changed: bool, now: Duration) {
+        let terms: BTreeMap<u32, u64> = self
+            .leases
+            .own_tenures()
+            .into_iter()
+            .map(|(index, tenure)| (index, tenure.term))
+            .collect();
+        let has_changes = suspects_changed
+            || terms
+                .iter()
+                .any(|(index, term)| self.announced.get(index) != Some(term));
+        self.announced = terms;
+        if has_changes {
+            self.repeats = REPEATS + 1;
+        }
+        if !has_changes && now < self.next_round.min(self.next_broadcast) {
+            return;
+        }
+        let suspected = Part::Suspected(self.detector.suspected().into_iter().take(MAX_NODES).collect());
+        if now >= self.next_round || has_changes {
+            self.next_round = now + INTERVAL;
+            for node in self.detector.monitored() {
+                self.outbox.entry(node).or_default().push(suspected.clone());
+            }
+        }
+        if self.repeats > 0 || now >= self.next_broadcast {
+            self.next_broadcast = now + BROADCAST_INTERVAL;
+            self.leases.mark_changed();
+            self.repeats = self.repeats.saturating_sub(1);
+            self.broadcast_state(&suspected);
+        }
+    }
+
+    fn broadcast_state(&mut self, suspected: &Part) {
+        let mut broadcast = self.withdrawn.parts();
+        for (index, tenure) in self.leases.own_tenures() {
+            broadcast.push(Part::Holder { index, tenure });
+        }
+        let monitored: BTreeSet<u32> = self.detector.monitored().collect();
+        for node in self.detector.peers() {
+            let parts = self.outbox.entry(node).or_default();
+            if !monitored.contains(&node) {
+                parts.push(suspected.clone());
+            }
+            parts.extend(broadcast.iter().cloned());
+        }
+    }
+
+    /// When [`Node::poll`] has something to do next.
+    pub fn next_due(&self) -> Duration {
+        let due = self.next_round.min(self.next_broadcast);
+        let others = [self.detector.next_change(), self.leases.next_due(&self.detector)];
+        others.into_iter().flatten().fold(due, Duration::min)
+    }
+
+    /// Packs the queued parts into datagrams.
+    pub fn take_outbox(&mut self, now: Duration) -> Vec<Message> {
+        let mut messages = Vec::new();
+        for (to, parts) in std::mem::take(&mut self.outbox) {
+            let mut batch: Vec<Part> = Vec::new();
+            let mut length = 0;
+            for part in parts {
+                let size = part.to_bytes().len();
+                if length + size > MAX_PARTS_LEN && !batch.is_empty() {
+                    let parts = std::mem::take(&mut batch);
+                    messages.extend(
+                        self.detector
+                            .envelope(to, now)
+                            .map(|envelope| Message { envelope, parts }),
+                    );
+                    length = 0;
+                }
+                length += size;
+                batch.push(part);
+            }
+            let parts = batch;
+            messages.extend(
+                self.detector
+                    .envelope(to, now)
+                    .map(|envelope| Message { envelope, parts }),
+            );
+        }
+        messages
+    }
+
+    pub fn take_events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// Starts to hand over all addresses, and stops claiming new ones.
+    pub fn stop(&mut self) {
+        self.leases.stop();
+    }
+
+    /// Whether this node probes the peer itself.
+    pub fn probes(&self, peer: u32) -> bool {
+        self.detector.monitored().any(|monitored| monitored == peer)
+    }
+
+    /// The peers that are suspected or have missed recent probes.
+    pub fn quiet(&self, now: Duration) -> Vec<u32> {
+        self.detector
+            .peers()
+            .filter(|peer| self.detector.is_quiet(*peer, now))
+            .collect()
+    }
+
+    /// Returns the peers with a broken path, by node index, each with the direction in which packets are
+    /// lost.
+    pub fn silences(&self, now: Duration) -> BTreeMap<u32, Silence> {
+        self.detector.silences(now)
+    }
+
+    /// Whether each peer is alive, by node index.
+    pub fn alive(&self) -> &BTreeMap<u32, bool> {
+        &self.marks
+    }
+
+    /// The latest round-trip times of the peers that have responded.
+    pub fn rtt(&self) -> BTreeMap<u32, Duration> {
+        self.detector.rtt()
+    }
+
+    /// The lease status of each address.
+    pub fn lease_statuses(&self) -> BTreeMap<u32, LeaseStatus> {
+        self.leases.statuses()
+    }
+
+    /// The hashes of the tasks that each node reports as ended.
+    pub fn withdrawn(&self) -> BTreeMap<u32, BTreeSet<u64>> {
+        self.withdrawn.others()
+    }
+
+    #[cfg(test)]
+    pub fn leases(&self) -> &Leases {
+        &self.leases
+    }
+}

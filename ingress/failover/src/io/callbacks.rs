@@ -1,0 +1,21 @@
+//! Callbacks that run as soon as a node is marked as dead or a floating IP changes its holder. They run
+//! on the probes' own thread. `agent/network/src/floating_ip/io/failover_actions.rs` implements them.
+
+use crate::core::lease_status::LeaseStatus;
+
+/// Callbacks on the probe thread. They must not block, because that delays all probes and leases.
+pub trait Sink: Send + 'static {
+    /// A peer was marked as dead, or is alive again.
+    fn mark(&mut self, node: u32, alive: bool);
+
+    /// A peer is marked as dead, but only its agent is down. Its kernel still forwards packets.
+    fn silent(&mut self, node: u32);
+
+    /// Reports an address's holder, on every change and renewal. `own_until_ns` is the end of this node's
+    /// lease (CLOCK_MONOTONIC), if it is the holder.
+    fn lease(&mut self, index: u32, status: &LeaseStatus, own_until_ns: Option<u64>);
+
+    /// Whether this node may take the address now: the interface exists and has carrier. With `alone`, the
+    /// node must also confirm that it is still connected, because the only other observer is silent.
+    fn may_hold(&mut self, index: u32, alone: bool) -> bool;
+}

@@ -1,0 +1,168 @@
+//! Starts the probes, and gives their results to the agent. Before a planned stop, hands this node's floating
+//! IPs over to other nodes. Also defines the default UDP port, the size of the receive buffer, and the
+//! start-up errors.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::sync::watch;
+use tracing::warn;
+
+use crate::core::lease_status::LeaseStatus;
+use crate::core::path_fault::PathFault;
+use crate::core::probe_spec::ProbeSpec;
+use crate::io::callbacks::Sink;
+use crate::io::echo::EchoSocket;
+use crate::io::thread::{Outputs, Prober};
+use crate::io::{clock, send_buffer};
+
+/// The default UDP port. It is Swarm's gossip port, which firewalls already allow.
+pub const DEFAULT_PORT: u16 = 7946;
+/// The size of the socket's receive buffer, in bytes. It holds the datagrams that arrive while the thread
+/// waits for a CPU.
+const RECEIVE_BUFFER: usize = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ProbeError {
+    #[error("bind the probe socket to {address} over UDP: {source}")]
+    Bind { address: SocketAddr, source: io::Error },
+    #[error("start the thread of the probes: {0}")]
+    Thread(io::Error),
+    #[error("read the clock of the probes: {0}")]
+    Clock(nix::Error),
+}
+
+pub struct ProbeConfig {
+    /// The node's data-path address, usually with [`DEFAULT_PORT`].
+    pub bind: SocketAddr,
+    /// This node's index.
+    pub self_index: u32,
+}
+
+/// A handle to the running probes. Dropping it stops them without notifying the peers.
+#[derive(Debug)]
+pub struct Probe {
+    /// Whether each peer is alive, by node index. The value is `false` for a peer that is marked as dead.
+    pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
+    /// The peers that are marked as dead but whose kernel still responds. Only their agent is down.
+    pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
+    /// The latest round-trip time of every peer that has responded. Updated after each round of probes.
+    pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
+    /// The status of each lease, by lease index.
+    pub lease_statuses: watch::Receiver<Arc<BTreeMap<u32, LeaseStatus>>>,
+    /// The hashes of the tasks that each node reports as ended.
+    pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
+    /// The faults on the path to each peer, by node index. Updated every second.
+    pub path_faults: watch::Receiver<Arc<BTreeMap<u32, PathFault>>>,
+    self_index: u32,
+    local_addr: SocketAddr,
+    /// Sending `true` hands over all addresses. Dropping the sender stops the thread.
+    stopping: Option<watch::Sender<bool>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Probe {
+    /// The socket's local address.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.local_addr
+    }
+
+    /// Hands all addresses to their next owners before a planned stop, and stops claiming new ones. Returns
+    /// when this node holds none, or at the deadline.
+    pub async fn hand_over_all(&self, deadline: Duration) {
+        if let Some(stopping) = &self.stopping {
+            stopping.send_replace(true);
+        }
+        let self_index = self.self_index;
+        let mut held = self.lease_statuses.clone();
+        let free = held.wait_for(|held| held.values().all(|held| held.holder != Some(self_index)));
+        if !matches!(tokio::time::timeout(deadline, free).await, Ok(Ok(_))) {
+            warn!("not every address was handed over in time");
+        }
+    }
+}
+
+impl Drop for Probe {
+    fn drop(&mut self) {
+        self.stopping = None;
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
+            warn!("the thread of the probes had panicked");
+        }
+    }
+}
+
+/// Starts the probe thread with the configuration in `watched`. If the channel closes, its last value stays
+/// in effect.
+///
+/// # Errors
+/// When the address cannot be bound, or the thread cannot be started.
+pub fn start(
+    config: ProbeConfig,
+    watched: watch::Receiver<Arc<ProbeSpec>>,
+    sink: Box<dyn Sink>,
+) -> Result<Probe, ProbeError> {
+    let address = config.bind;
+    let socket = bind(address).map_err(|source| ProbeError::Bind { address, source })?;
+    let local_addr = socket.local_addr().unwrap_or(address);
+    let now = clock::monotonic().map_err(ProbeError::Clock)?;
+    // The boot ID must not be 0, and 63 random bits are enough.
+    let boot = rand::random::<u64>() | 1;
+    let (alive_sender, alive) = watch::channel(Arc::default());
+    let (silent_sender, silent) = watch::channel(Arc::default());
+    let (rtt_sender, rtt) = watch::channel(Arc::default());
+    let (held_sender, held) = watch::channel(Arc::default());
+    let (withdrawn_sender, withdrawn) = watch::channel(Arc::default());
+    let (path_faults_sender, path_faults) = watch::channel(Arc::default());
+    let (stopping, stop) = watch::channel(false);
+    let outputs = Outputs {
+        alive: alive_sender,
+        silent: silent_sender,
+        rtt: rtt_sender,
+        lease_statuses: held_sender,
+        withdrawn: withdrawn_sender,
+        path_faults: path_faults_sender,
+    };
+    let echo_socket =
+        EchoSocket::bind(address.ip()).map_err(|source| ProbeError::Bind { address, source })?;
+    let prober = Prober::new(config.self_index, boot, echo_socket, now, outputs, sink);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(ProbeError::Thread)?;
+    let thread = thread::Builder::new()
+        .name("probe".to_string())
+        .spawn(move || runtime.block_on(prober.run(socket, watched, stop)))
+        .map_err(ProbeError::Thread)?;
+    Ok(Probe {
+        alive,
+        silent,
+        rtt,
+        lease_statuses: held,
+        withdrawn,
+        path_faults,
+        self_index: config.self_index,
+        local_addr,
+        stopping: Some(stopping),
+        thread: Some(thread),
+    })
+}
+
+fn bind(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
+    // The kernel silently caps the size at `net.core.rmem_max`.
+    socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
+    send_buffer::enlarge(&socket)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket.into())
+}
+
+#[cfg(test)]
+mod tests;
