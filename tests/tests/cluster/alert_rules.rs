@@ -4,7 +4,7 @@
 //!
 //! The test uses the shipped rules, but shortens their durations from minutes to seconds
 //! (`alert_rules/collector.rs`). With the real durations, harmless events such as a deploy or a reboot must
-//! fire no rule. `promtool` checks that with `causes/quiet.yml`.
+//! fire no rule. `promtool` checks that with `alert_rules/quiet.yml`.
 
 mod collector;
 mod faults;

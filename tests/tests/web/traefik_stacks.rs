@@ -79,7 +79,7 @@ fn stacks_for_traefik_work_unchanged(stage: &Fixture) -> Result<()> {
 }
 
 fn files() -> Result<Vec<(String, PathBuf)>> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/web/stacks");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/web/traefik_stacks");
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
