@@ -6,6 +6,7 @@
 mod certificates;
 mod dashboard_api;
 mod dashboard_browser;
+mod examples;
 mod fail_closed;
 mod fixture;
 mod load_balancer;
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
         updates_under_load::TESTS,
         dashboard_api::TESTS,
         fail_closed::TESTS,
+        examples::TESTS,
         fixture::TESTS,
     ]
     .concat();
