@@ -18,6 +18,7 @@ mod migrate_routing_mesh;
 mod migrate_single_host;
 mod operations;
 mod release_upgrade;
+mod vagrant;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -32,8 +33,6 @@ use inventory::Inventory;
 
 /// The timeout for anything whose speed is not under test.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
-/// The script with which `vagrant up` provisions its machines.
-const PROVISION: &str = include_str!("../../../vagrant/provision.sh");
 /// Deletes all that no running container uses, except containers with the label `plain`. Works in the middle
 /// of a migration.
 const PRUNE: &str = "[ ! -e /etc/systemd/system/docker.socket.d/skep.conf ] || export DOCKER_HOST=unix:///run/docker-engine/docker.sock

@@ -1,4 +1,4 @@
-//! Tests a swarm of real machines, which is set up with three commands. Tasks and clients must not notice
+//! Tests a swarm of real machines, which the scripts in `vagrant/` set up. Tasks and clients must not notice
 //! when Docker or Skep restarts, or when Skep is upgraded or downgraded. Machines must come back after a
 //! reboot and after a power cut.
 
@@ -12,14 +12,17 @@ use skep_tests::{Machine, until};
 
 use super::firewall::{firewalld_lets_containers_out, the_doctor_opens_the_ports_that_firewalld_closes};
 use super::migrate_by_hand::deploy_database;
-use super::{DEFAULT_TIMEOUT, Fixture, PROVISION, install};
+use super::{DEFAULT_TIMEOUT, Fixture, install, vagrant};
 
 pub const TESTS: &[Test<Fixture>] = &[
     (
         "the_doctor_opens_the_ports_that_firewalld_closes",
         the_doctor_opens_the_ports_that_firewalld_closes,
     ),
-    ("three_lines_make_a_swarm", three_lines_make_a_swarm),
+    (
+        "the_vagrant_scripts_make_a_swarm",
+        the_vagrant_scripts_make_a_swarm,
+    ),
     ("firewalld_lets_containers_out", firewalld_lets_containers_out),
     (
         "restarts_of_docker_and_skep_stop_nothing",
@@ -86,17 +89,17 @@ pub fn answers_everywhere(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-fn three_lines_make_a_swarm(fixture: &Fixture) -> Result<()> {
+fn the_vagrant_scripts_make_a_swarm(fixture: &Fixture) -> Result<()> {
+    vagrant::prepare(&fixture.machines)?;
     let begin = Instant::now();
     let output = fixture.machines.on_all(|machine| match machine.number() {
         1 => Ok(String::new()),
-        _ => machine
-            .run(&["sh", "-c", PROVISION, "provision.sh", "/root/skep.deb"])?
-            .ok(),
+        _ => vagrant::provision(machine),
     })?;
     let around = "clients that use tcp://127.0.0.1:2375 reach the Docker Engine, not Skep";
     ensure!(output[2].contains(around), "{}", output[2]);
-    make_swarm(fixture)?;
+    vagrant::form_swarm(&fixture.machines)?;
+    create_web(fixture)?;
     println!(
         "    from machines with Docker to a service that answers on three of them: {:.0} s",
         begin.elapsed().as_secs_f64()
@@ -116,7 +119,12 @@ pub fn make_swarm(stage: &Fixture) -> Result<()> {
         stage.machine(number).sh(line)?;
     }
     swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
-    first.docker_ok(&[
+    create_web(stage)
+}
+
+/// Creates the service `web` on port 8080, and waits until it responds on every machine.
+fn create_web(stage: &Fixture) -> Result<()> {
+    stage.machine(1).docker_ok(&[
         "service",
         "create",
         "--quiet",
