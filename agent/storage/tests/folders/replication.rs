@@ -8,7 +8,7 @@ use std::time::Duration;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use skep_storage::replication::{
-    Commit, Replicator, StandbyStatus, read_status, restore_recovery_point, run_standby, send_back,
+    Commit, Replicator, StandbyStatus, read_status, run_standby, send_back, unpack,
 };
 use skep_storage::{Error, Options, receive};
 use tokio::sync::watch;

@@ -99,7 +99,7 @@ fn samples() -> Vec<Vec<u8>> {
 }
 
 fn start() -> Run {
-    let lab = lab();
+    let mut lab = lab();
     let locals = lab.containers.iter().flat_map(|container| &container.endpoints);
     let locals = Vec::from_iter(locals.filter_map(|one| Some((one.local?.ifindex, one.vni, one.address))));
     NetNs::enter(&lab.nodes[0].space.name);
