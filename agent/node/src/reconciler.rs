@@ -22,25 +22,23 @@ use skep_docker::engine::{ContainerEvent, Engine, EngineError};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_host::error_format::chain;
-use skep_model::desired_state::{DesiredState, Statuses};
-use skep_model::{NodeDescription, TaskState};
-use skep_network::Network;
+use skep_model::TaskState;
+use skep_model::desired_state::DesiredState;
 use skep_orchestrator::docker_socket::Sockets;
 use skep_volume::identity::prepare::Preparer;
 use skep_volume::local::store::Store;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::core::condition::Component;
 use crate::core::container_list::{needs_inspection, without_inspection};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
 use crate::core::stale_files::stale_tasks;
-use crate::state::{ConditionReporter, MemberChannels};
 
 mod call_limiter;
+mod channels;
 mod etc_files;
 mod events;
 mod inspections;
@@ -49,6 +47,7 @@ mod tests;
 mod worker;
 
 use call_limiter::CallLimiter;
+pub use channels::Channels;
 use events::Event;
 use inspections::{Inspection, Inspections};
 use worker::{Outcome, Worker};
@@ -65,31 +64,6 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the shutdown waits for Engine calls that are in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The channels that the reconciler uses.
-pub struct Channels {
-    has_data_plane: bool,
-    desired: watch::Receiver<DesiredState>,
-    network: watch::Receiver<Option<Arc<Network>>>,
-    statuses: watch::Sender<Statuses>,
-    description: watch::Sender<Option<NodeDescription>>,
-    reporter: ConditionReporter,
-    shutdown: CancellationToken,
-}
-
-impl Channels {
-    pub fn new(all: &MemberChannels) -> Channels {
-        Channels {
-            has_data_plane: all.has_data_plane,
-            desired: all.desired.subscribe(),
-            network: all.network.subscribe(),
-            statuses: all.statuses.clone(),
-            description: all.description.clone(),
-            reporter: all.reporter(),
-            shutdown: all.shutdown.clone(),
-        }
-    }
-}
 
 /// The reconciler's dependencies.
 pub struct Setup {

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::*;
+use crate::state::MemberChannels;
 use fake_engine::{Fault, ScriptedEngine};
 
 /// Measured on the paused clock. Shorter than one hanging call, for tests that expect something "at once".

@@ -27,8 +27,8 @@ use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::Channels;
 use super::call_limiter::CallLimiter;
+use super::channels::Channels;
 use super::etc_files::{self, HostsError};
 use crate::core::condition::Component;
 use crate::core::plan::{Action, LISTEN_DEADLINE_MS, Millis};
