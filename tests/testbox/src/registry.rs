@@ -1,5 +1,5 @@
 //! `skep-testbox registry`: a password-protected image registry for `docker pull`. It follows the Registry
-//! HTTP API v2 (docs/content/spec/api.md in the `distribution` project).
+//! HTTP API v2 (distribution/docs/content/spec/api.md).
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};

@@ -69,10 +69,14 @@ fn links(page: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the paths of the form `docs/*.md` in a text.
+/// Returns the paths of the form `docs/*.md` in a text. Skips paths in other projects, such as
+/// `moby/docs/a.md`.
 fn mentions(text: &str) -> Vec<String> {
     let is_delimiter = |c: char| !c.is_ascii_alphanumeric() && !"/.#-_".contains(c);
+    let is_ours =
+        |before: &str| !before.ends_with('/') || before.ends_with("/skep/") || before.ends_with("../");
     text.match_indices("docs/")
+        .filter(|(start, _)| is_ours(&text[..*start]))
         .filter_map(|(start, _)| text[start..].split(is_delimiter).next())
         .filter(|path| path.contains(".md"))
         .map(|path| path.trim_end_matches('.').to_string())
@@ -137,7 +141,10 @@ mod tests {
     fn valid_links_pass() {
         let text = "[a](../docs/guides/a.md#use-skep-ps), [b](../docs/), [c](https://example.com/x)";
         assert_eq!(errors_with("examples/README.md", text), [""; 0]);
-        assert_eq!(errors_with("a.rs", "// See docs/guides/a.md."), [""; 0]);
+        assert_eq!(
+            errors_with("a.rs", "// See docs/guides/a.md and moby/docs/b.md."),
+            [""; 0]
+        );
     }
 
     #[test]
