@@ -32,16 +32,17 @@ impl TunnelOpener {
         let client = self.client.clone();
         let api = self.api.clone();
         tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
-        match client.open_tunnel(&request).await {
-            Ok(stream) => {
-                if api.send(InboundTunnel { stream, request }).await.is_err() {
-                    tracing::debug!("the API stopped before it served a manager");
+            match client.open_tunnel(&request).await {
+                Ok(stream) => {
+                    if api.send(InboundTunnel { stream, request }).await.is_err() {
+                        tracing::debug!("the API stopped before it served a manager");
+                    }
+                }
+                Err(error) => {
+                    let container = request.container_id;
+                    tracing::info!(container, error = %chain(&error), "a manager was not reached");
                 }
             }
-            Err(error) => {
-                tracing::info!(container = request.container_id, error = %chain(&error), "a manager was not reached");
-            }
-        }
-    }));
+        }));
     }
 }
