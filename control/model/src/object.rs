@@ -207,6 +207,9 @@ pub struct Node {
     /// opened a session.
     #[prost(enumeration = "Role", optional, tag = "24")]
     pub imported_role: Option<i32>,
+    /// When a user last changed the node's availability to `drain`, or 0.
+    #[prost(int64, tag = "33")]
+    pub drained_at: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]

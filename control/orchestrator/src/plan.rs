@@ -8,6 +8,7 @@
 //! services.
 
 mod constraint_enforcer;
+mod drain;
 mod floating_ip;
 mod gateway;
 mod orchestrate;

@@ -5,8 +5,8 @@ use skep_model::*;
 
 use crate::labels;
 
-/// This label limits how long a new task may take to start running. After that time, the update is stopped.
-/// `0` means no limit.
+/// This label limits how long a new task may take to start running. After that time, the update is stopped,
+/// or the old task on a drained node stops. `0` means no limit.
 pub const DEADLINE_LABEL: &str = "skep.update.deadline";
 const DEFAULT_DEADLINE: Nanos = 600 * SECOND;
 

@@ -5,6 +5,7 @@ mod allow_list;
 mod bytes;
 mod catalog;
 mod cron;
+mod drain;
 mod encryption;
 mod extreme_values;
 mod feature_level;

@@ -27,6 +27,7 @@ pub const TESTS: &[Test<Fixture>] = &[
         "a_secret_is_rotated_and_no_request_fails",
         a_secret_is_rotated_and_no_request_fails,
     ),
+    ("a_drain_fails_no_request", a_drain_fails_no_request),
     (
         "a_stop_waits_for_the_connections",
         a_stop_waits_for_the_connections,
@@ -210,6 +211,36 @@ fn a_secret_is_rotated_and_no_request_fails(stage: &Fixture) -> Result<()> {
     remove(stage, "beside")?;
     stage.docker(&["secret", "rm", "key.2"])?;
     Ok(())
+}
+
+/// The service has one replica, and its replacement needs time until it responds.
+fn a_drain_fails_no_request(fixture: &Fixture) -> Result<()> {
+    let publish = format!("{PORT}:80");
+    let options = ["--publish", &publish, "--update-order", "start-first"];
+    create(fixture, "web", &[&options, CHECK].concat(), SLOW_SERVER)?;
+    swarm::wait_for_replicas(fixture.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
+    let old = swarm::containers(&fixture.cluster, "web")?.remove(0);
+    let node = fixture.node(old.node).name();
+    let set = |availability| fixture.docker(&["node", "update", "--availability", availability, node]);
+    let done = AtomicBool::new(false);
+    let replies = std::thread::scope(|scope| {
+        let client = scope.spawn(|| request_port(fixture, &done));
+        let moved = set("drain").and_then(|_| {
+            until("the task on another node", DEFAULT_TIMEOUT, || {
+                let tasks = swarm::containers(&fixture.cluster, "web")?;
+                Ok(matches!(&tasks[..], [task] if task.node != old.node).then_some(()))
+            })
+        });
+        done.store(true, Ordering::SeqCst);
+        let replies = client.join().unwrap_or_else(|_| bail!("panicked"));
+        moved.and(replies)
+    });
+    set("active")?;
+    let replies = replies?;
+    let failed: Vec<&Reply> = replies.iter().filter(|reply| !reply.ok).collect();
+    println!("    {} requests, {} failed", replies.len(), failed.len());
+    ensure!(failed.is_empty(), "{failed:?}");
+    fixture.remove(&["web"])
 }
 
 fn a_stop_waits_for_the_connections(stage: &Fixture) -> Result<()> {

@@ -125,6 +125,9 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> App
         _ => {}
     }
     let node = Arc::make_mut(node);
+    if c.spec.availability() == Availability::Drain && node.spec.availability() != Availability::Drain {
+        node.drained_at = at.now;
+    }
     node.spec = c.spec.clone();
     at.touch(&mut node.meta);
     node.user_version = at.index;

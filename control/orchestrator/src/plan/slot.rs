@@ -4,6 +4,7 @@
 
 use skep_model::*;
 
+use super::drain;
 use super::restart::{self, ReplaceReason};
 use super::round::Round;
 use crate::state::*;
@@ -56,9 +57,11 @@ fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Opti
     if desired().count() < 2 {
         return desired().next();
     }
-    // While a rebalance moves the slot to another node, prefer the new task over the old task.
+    // While a drain or a rebalance moves the slot to another node, prefer the new task over the old task.
     let is_moving_away = |task: &Task| {
-        desired().any(|t| t.is_rebalance && t.id != task.id && t.meta.created_at >= task.meta.created_at)
+        drain::waits_until(round, task).is_some()
+            || desired()
+                .any(|t| t.is_rebalance && t.id != task.id && t.meta.created_at >= task.meta.created_at)
     };
     let is_preferred = |task: &&Task| is_up_to_date(service, task, round.node(task)) && !is_moving_away(task);
     desired()
@@ -68,11 +71,17 @@ fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Opti
 }
 
 /// Shuts down all tasks in the slot except `current`. A healthy running task is kept until `current` is
-/// running and healthy too.
+/// running and healthy too. On a drained node, it is kept only if `current` can be scheduled.
 pub fn shut_down_others<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], current: &Task) {
     for task in slot.iter().filter(|t| should_run(t) && t.id != current.id) {
         if serves(round, current) || !serves(round, task) {
             round.set_desired_state(task, TaskState::Shutdown);
+            continue;
+        }
+        match drain::waits_until(round, task) {
+            Some(_) if drain::is_unschedulable(current) => round.set_desired_state(task, TaskState::Shutdown),
+            Some(until) => round.wake_at(until),
+            None => {}
         }
     }
 }
@@ -82,10 +91,11 @@ fn is_served(round: &Round, slot: &[&Task], current: &Task) -> bool {
     slot.iter().any(|t| t.id != current.id && serves(round, t))
 }
 
-/// Whether the task is running and healthy, and does not have to stop.
+/// Whether the task is running and healthy, and does not have to stop yet.
 pub fn serves(round: &Round, task: &Task) -> bool {
-    let runs = task.status.state == TaskState::Running as i32 && !task.status.unhealthy;
-    should_run(task) && runs && restart::replace_reason(round, task).is_none()
+    let may_stay =
+        || restart::replace_reason(round, task).is_none() || drain::waits_until(round, task).is_some();
+    should_run(task) && drain::is_healthy(task) && may_stay()
 }
 
 pub fn remove<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
@@ -101,7 +111,7 @@ pub fn shut_down<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
 }
 
 /// Shuts `task` down and creates its successor. If `by_update` is set, the current update monitors the
-/// successor.
+/// successor. A task that may wait on its drained node keeps running for now.
 pub fn replace<'a>(
     round: &mut Round<'a, '_>,
     service: &Service,
@@ -112,6 +122,19 @@ pub fn replace<'a>(
 ) {
     if restart::is_delayed(round, task, reason) {
         round.wake_at(task.start_not_before);
+        return;
+    }
+    // Once the replacements have used up the restart attempts, waiting for another one would retry forever.
+    let may_retry = || {
+        slot.last()
+            .is_some_and(|newest| restart::should_restart(newest, slot))
+    };
+    if drain::waits_until(round, task).is_some() && may_retry() {
+        round.create(CreateTask {
+            by_update,
+            start_first: true,
+            ..new_task(service, slot_key_of(task), restart::is_blocked(round, slot))
+        });
         return;
     }
     round.set_desired_state(task, TaskState::Shutdown);
