@@ -34,6 +34,7 @@ pub mod metrics;
 pub mod network_test;
 pub mod ps;
 pub mod restore;
+pub mod secret;
 pub mod stack;
 pub mod stats;
 pub mod status;
@@ -172,6 +173,11 @@ pub enum Command {
     Cron {
         #[command(subcommand)]
         command: cron::CronCommand,
+    },
+    /// Replace or revoke the content of a secret or config
+    Secret {
+        #[command(subcommand)]
+        command: secret::SecretCommand,
     },
     /// Show or set where Prometheus metrics are served
     Metrics(metrics::Options),

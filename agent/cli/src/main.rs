@@ -14,8 +14,8 @@ use skep_node::{daemon, socket_relay};
 use crate::commands::gateway::{self, GatewayCommand};
 use crate::commands::{
     Command, DockerSocketCommand, alert, backup, config, cron, dashboard, dns, explain, floating_ip, flows,
-    forward, ingress, licences, man_pages, metrics, net, network_test, parse, ps, restore, stack, stats,
-    status, swarm, upgrade, version, volume,
+    forward, ingress, licences, man_pages, metrics, net, network_test, parse, ps, restore, secret, stack,
+    stats, status, swarm, upgrade, version, volume,
 };
 
 /// The allocator is mimalloc, because the C library's allocator took a tenth of the gateway's CPU time, and a
@@ -101,6 +101,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Explain(options) => runtime.block_on(explain::run(&options)),
         Command::Cron { command } => runtime.block_on(cron::run(command)),
+        Command::Secret { command } => runtime.block_on(secret::run(command)),
         Command::Metrics(options) => runtime.block_on(metrics::run(options)),
         Command::Dns { command } => runtime.block_on(dns::run(command)),
         Command::Forward(options) => runtime.block_on(forward::run(options)),

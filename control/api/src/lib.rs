@@ -36,6 +36,7 @@ mod remote_containers;
 mod resource_usage;
 mod response;
 mod route;
+mod secret_contents;
 mod secrets_configs;
 mod services;
 mod swarm;

@@ -16,8 +16,8 @@ use crate::remote_containers::{self, Caller, caller_uid};
 use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::{
     Api, containers, cron, dashboard, dashboard_stream, dns, events, explain, flows, gateway, ingress,
-    join_tokens, logs, metrics, migration, networks, nodes, port_forward, resource_usage, secrets_configs,
-    services, swarm, swarm_backup, system, tasks, upgrade, volumes,
+    join_tokens, logs, metrics, migration, networks, nodes, port_forward, resource_usage, secret_contents,
+    secrets_configs, services, swarm, swarm_backup, system, tasks, upgrade, volumes,
 };
 
 /// Parses the request target, and calls the matching handler.
@@ -70,6 +70,13 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         }
         (_, ["skep", "dns", "zones", rest @ ..]) => {
             dns::handle(api, method.as_str(), rest, call.request.into_body()).await
+        }
+        (_, ["skep", collection @ ("secrets" | "configs"), name]) => {
+            let kind = match *collection {
+                "secrets" => PayloadKind::Secret,
+                _ => PayloadKind::Config,
+            };
+            secret_contents::handle(api, kind, method.as_str(), name, call.request.into_body()).await
         }
         ("GET", ["skep", "explain", reference]) => explain::show(api, reference).await,
         ("GET", ["skep", "forward", reference]) => port_forward::open(api, reference, &query, call).await,
@@ -150,9 +157,10 @@ pub fn is_mutation(method: &Method, target: &str) -> bool {
 }
 
 /// The `/skep/` endpoints that depend on the swarm. Each is the first path segment after `/skep/`.
-const SWARM_ENDPOINTS: [&str; 17] = [
+const SWARM_ENDPOINTS: &[&str] = &[
     "alert",
     "backups",
+    "configs",
     "containers",
     "cron",
     "dns",
@@ -164,6 +172,7 @@ const SWARM_ENDPOINTS: [&str; 17] = [
     "ingress",
     "measures",
     "moves",
+    "secrets",
     "swarm",
     "ui",
     "volumes",

@@ -1,4 +1,4 @@
-//! Handles `docker secret` and `docker config`: `create`, `ls`, `inspect`, `rm` and label updates.
+//! Handles `docker secret` and `docker config`: `create`, `ls`, `inspect`, `rm` and updates.
 //! `control/orchestrator/src/secret_config.rs` limits names and sizes, and
 //! `control/orchestrator/src/apply/secret_config.rs` returns the error "in use by".
 

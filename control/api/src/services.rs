@@ -12,6 +12,7 @@ use skep_model::id::object_id;
 use skep_model::{Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
 use skep_orchestrator::network::{allow_list, dns_zones};
 use skep_orchestrator::overview::ServiceStatus;
+use skep_orchestrator::secret_config::revisions;
 use skep_orchestrator::state::mode_of;
 use skep_orchestrator::volume::moves;
 use skep_orchestrator::{gateway, service_defaults, validate};
@@ -147,6 +148,9 @@ pub async fn update(
     let state = manager.state().borrow().clone();
     let restored = service.previous_spec.as_ref().filter(|_| rollback);
     let mut warnings = validate::warnings(restored.unwrap_or(&spec));
+    if let Some(restored) = restored {
+        warnings.extend(revisions::rollback_warnings(&state, restored));
+    }
     warnings.extend(moves::warning(&state, &service, &spec).filter(|_| !rollback));
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     manager

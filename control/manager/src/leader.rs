@@ -19,6 +19,7 @@
 //! | [`commit_broadcast`] | state | the newest committed index, to nodes |
 //! | [`stale_joins`] | state, Raft membership | `RemoveNode` |
 //! | [`probe_key`] | state, what nodes acknowledged | `RotateProbeKey` |
+//! | [`old_contents`] | state | `ExpireContents` |
 
 pub mod audit;
 pub mod clock_skew;
@@ -29,6 +30,7 @@ pub mod liveness;
 mod log;
 pub mod members;
 pub mod membership_repair;
+pub mod old_contents;
 pub mod planner;
 pub mod probe_key;
 pub mod reachability;
@@ -147,6 +149,7 @@ impl LeaderRunner {
         loops.spawn(membership_repair::repair(group(), members(), self.joins.clone()));
         loops.spawn(root_rotation::finish(proposer()));
         loops.spawn(upgrade::finish(proposer()));
+        loops.spawn(old_contents::expire(proposer()));
         loops.spawn(audit::watch(self.audit.clone()));
         loops.spawn(commit_broadcast::broadcast(group(), dispatcher()));
         loops.spawn(stale_joins::remove(group(), members()));

@@ -33,7 +33,7 @@ pub struct Command {
     pub now: Timestamp,
     #[prost(
         oneof = "Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71"
     )]
     pub change: Option<Change>,
     /// The idempotency key, which distinguishes a retried command from a new command with the same content.
@@ -107,6 +107,10 @@ pub enum Change {
     UpdatePayload(UpdatePayload),
     #[prost(message, tag = "26")]
     RemovePayload(RemovePayload),
+    #[prost(message, tag = "57")]
+    UpdateContent(UpdateContent),
+    #[prost(message, tag = "58")]
+    ExpireContents(ExpireContents),
     #[prost(message, tag = "27")]
     CreateJoinToken(CreateJoinToken),
     #[prost(message, tag = "28")]

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::container::Driver;
 use crate::json::{Labels, base64, is_empty};
 use crate::object::Meta;
+use crate::time::Timestamp;
 
 mod references;
 
@@ -34,7 +35,7 @@ impl PayloadKind {
 }
 
 /// The spec of a secret or config. Mirrors the specs in moby api/types/swarm/secret.go and config.go. Only
-/// the labels may change.
+/// the labels and the data may change.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
 #[prost(skip_debug)]
 #[serde(rename_all = "PascalCase", default)]
@@ -68,6 +69,48 @@ pub struct Payload {
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
     pub spec: PayloadSpec,
+    /// Identifies the content in `spec`. The first revision is 0. A revision's content never changes.
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+    /// The earlier contents, in the order in which they were replaced.
+    #[prost(message, repeated, tag = "5")]
+    pub old_contents: Vec<OldContent>,
+    /// The Raft index of the last update that supplied content, even an unchanged one.
+    #[prost(uint64, tag = "6")]
+    pub written_index: u64,
+    /// The highest revision so far. A revision is never reused, because nodes cache contents by revision.
+    #[prost(uint64, tag = "7")]
+    pub last_revision: u64,
+}
+
+impl Payload {
+    /// Returns the content of a revision, or `None` if the revision has expired or was revoked.
+    pub fn content(&self, revision: u64) -> Option<&Bytes> {
+        if revision == self.revision {
+            return Some(&self.spec.data);
+        }
+        let old = self.old_contents.iter().find(|old| old.revision == revision);
+        old.map(|old| &old.data)
+    }
+}
+
+/// An earlier content of a secret or config.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub struct OldContent {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: Bytes,
+    #[prost(int64, tag = "3")]
+    pub replaced_at: Timestamp,
+}
+
+/// Leaves out the data, because debug output ends up in logs.
+impl fmt::Debug for OldContent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "OldContent({}, {} bytes)", self.revision, self.data.len())
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -89,10 +132,40 @@ pub struct UpdatePayload {
     /// The version of the secret or config that the client read before this update.
     #[prost(uint64, tag = "3")]
     pub version: u64,
-    /// The new spec. The name and the data cannot change, and the data may be omitted.
+    /// The new spec. The name cannot change, and the data may be omitted.
     #[prost(message, required, tag = "4")]
     pub spec: PayloadSpec,
 }
+
+/// Replaces the content of a secret or config, revokes its old contents, or both.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub struct UpdateContent {
+    #[prost(enumeration = "PayloadKind", tag = "1")]
+    pub kind: i32,
+    #[prost(string, tag = "2")]
+    pub id: String,
+    /// The new content. `None` keeps the current content.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub data: Option<Bytes>,
+    /// Whether services get the content now, instead of with their next update.
+    #[prost(bool, tag = "4")]
+    pub roll_out: bool,
+    /// Whether to delete all other contents. Implies `roll_out`.
+    #[prost(bool, tag = "5")]
+    pub revoke: bool,
+}
+
+/// Leaves out the data, because debug output ends up in logs.
+impl fmt::Debug for UpdateContent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "UpdateContent({} {})", self.kind().as_str(), self.id)
+    }
+}
+
+/// Deletes the old contents of secrets and configs that have expired at the command's time.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct ExpireContents {}
 
 #[derive(Clone, PartialEq, Message)]
 pub struct RemovePayload {
@@ -108,6 +181,7 @@ pub struct RemovePayload {
 pub struct PayloadAssignment {
     #[prost(enumeration = "PayloadKind", tag = "1")]
     pub kind: i32,
+    /// The [`PayloadReference::content_id`].
     #[prost(string, tag = "2")]
     pub id: String,
     #[prost(bytes = "bytes", tag = "3")]
@@ -122,7 +196,7 @@ pub fn payload_key(kind: PayloadKind, id: &str) -> String {
 }
 
 /// Compares only the kind and id, which is cheap. Assignments are compared on every change of the swarm, and
-/// the data of a secret or config never changes.
+/// the id identifies the data.
 impl PartialEq for PayloadAssignment {
     fn eq(&self, other: &PayloadAssignment) -> bool {
         (self.kind, &self.id) == (other.kind, &other.id)

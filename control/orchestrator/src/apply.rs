@@ -107,6 +107,8 @@ impl ClusterState {
             Change::RaiseLevel(c) => feature_level::raise(self, at, c),
             Change::CreatePayload(c) => secret_config::create(self, at, c),
             Change::UpdatePayload(c) => secret_config::update(self, at, c),
+            Change::UpdateContent(c) => secret_config::update_content(self, at, c),
+            Change::ExpireContents(_) => secret_config::expire_contents(self, at),
             Change::RemovePayload(c) => secret_config::remove(self, c),
             Change::CreateJoinToken(c) => join_token::create(self, at, c),
             Change::RemoveJoinToken(c) => join_token::remove(self, at, c),

@@ -19,6 +19,7 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::RemoveNetwork(c) => format!("remove network {}", c.id),
         Change::CreatePayload(c) => format!("create {} {}", kind_name(c.kind), c.spec.name),
         Change::UpdatePayload(c) => format!("update {} {}", kind_name(c.kind), c.id),
+        Change::UpdateContent(c) => format!("update {} {}", kind_name(c.kind), c.id),
         Change::RemovePayload(c) => format!("remove {} {}", kind_name(c.kind), c.id),
         Change::UpdateNode(c) => format!("update node {}", c.id),
         Change::RemoveNode(c) => format!("remove node {}", c.id),

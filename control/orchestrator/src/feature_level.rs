@@ -55,6 +55,8 @@ fn required_level(change: &Change) -> u32 {
         | Change::FinishRootRotation(_)
         | Change::CreatePayload(_)
         | Change::UpdatePayload(_)
+        | Change::UpdateContent(_)
+        | Change::ExpireContents(_)
         | Change::RemovePayload(_)
         | Change::CreateJoinToken(_)
         | Change::RemoveJoinToken(_)

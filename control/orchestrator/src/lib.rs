@@ -26,6 +26,7 @@ pub mod cron;
 pub mod cron_schedule;
 pub mod dashboard;
 pub mod describe_change;
+pub mod devices;
 pub mod docker_socket;
 pub mod duration;
 pub mod errors;

@@ -1,6 +1,9 @@
 //! Limits the names and sizes of secrets and configs. Checks that a service refers only to existing secrets
 //! and configs, and that each has its own target file. Selects the secrets and configs that a node needs.
-//! `control/model/src/secret_config.rs` defines their records.
+//! `control/model/src/secret_config.rs` defines their records, and `secret_config/revisions.rs` handles
+//! changes of their content.
+
+pub mod revisions;
 
 use std::collections::BTreeMap;
 
@@ -8,8 +11,13 @@ use skep_model::*;
 
 use crate::errors::invalid;
 use crate::state::ClusterState;
+use crate::{backup, dashboard};
 
 const MAX_NAME_LEN: usize = 64;
+
+/// If a secret has this label with the value `true`, Docker's API may replace its content. The label is
+/// required so that a stale file does not replace a key by accident.
+pub const MUTABLE_LABEL: &str = "skep.secret.mutable";
 
 /// A secret or config must be smaller than this many bytes (swarmkit api/validation/secrets.go,
 /// manager/controlapi/config.go).
@@ -34,11 +42,36 @@ pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection
             "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]",
         ));
     }
+    check_size(kind, &spec.data)
+}
+
+/// Checks the size of a secret's or config's content.
+pub fn check_size(kind: PayloadKind, data: &[u8]) -> Result<(), Rejection> {
     let limit = size_limit(kind);
-    if spec.data.is_empty() || spec.data.len() >= limit {
+    if data.is_empty() || data.len() >= limit {
         let kind = kind.as_str();
         return Err(invalid(format!(
             "{kind} data must be larger than 0 and less than {limit} bytes"
+        )));
+    }
+    Ok(())
+}
+
+/// Whether the secret or config is internal to Skep.
+pub fn is_internal(spec: &PayloadSpec) -> bool {
+    let is_marked = |key: &String| key.starts_with("skep.gateway.") || key.starts_with("skep.alert");
+    spec.name == backup::KEY_SECRET
+        || spec.name == dashboard::SECRET_NAME
+        || spec.labels.keys().any(is_marked)
+}
+
+/// Refuses to replace the content of an internal secret or config. Its readers cache the content by id.
+pub fn check_replaceable(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection> {
+    if is_internal(spec) {
+        return Err(invalid(format!(
+            "Skep itself uses {} {}, so its content cannot be replaced",
+            kind.as_str(),
+            spec.name
         )));
     }
     Ok(())
@@ -98,16 +131,16 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
     Ok(())
 }
 
-/// The secrets and configs that a node needs for a task. Leaves out any that were removed after the task was
-/// created.
+/// The secrets and configs that a node needs for a task. Leaves out any that were removed or revoked after
+/// the task was created.
 pub fn assignments(state: &ClusterState, task: &Task) -> impl Iterator<Item = PayloadAssignment> {
     references(&task.spec.container).filter_map(|(kind, reference)| {
         let payload = state.payloads(kind).get(&reference.id)?;
         let templating = payload.spec.templating.as_ref();
         Some(PayloadAssignment {
             kind: kind as i32,
-            id: payload.id.clone(),
-            data: payload.spec.data.clone(),
+            id: reference.content_id(),
+            data: payload.content(reference.revision)?.clone(),
             templating: templating.map(|t| t.name.clone()).unwrap_or_default(),
         })
     })

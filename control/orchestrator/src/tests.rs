@@ -17,6 +17,7 @@ mod ports;
 mod probe_key;
 mod properties;
 mod retried_commands;
+mod revisions;
 mod scalability;
 mod script;
 mod updates;

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use skep_model::*;
 
 use crate::errors::{invalid, refuse};
-use crate::{constraint, cron, labels, secret_config, template};
+use crate::{constraint, cron, devices, labels, secret_config, template};
 
 mod container;
 
@@ -183,6 +183,7 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     preferences
         .chain(servers)
         .chain(cron::warnings(spec))
+        .chain(devices::warning(spec))
         .chain(labels::warnings(labels::service_entries(spec)))
         .chain(labels::traefik_warning(spec))
         .collect()

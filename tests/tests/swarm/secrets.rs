@@ -226,7 +226,7 @@ fn templates_are_expanded_for_each_task(stage: &Fixture) -> Result<()> {
 fn a_stack_brings_its_secrets_and_configs(fixture: &Fixture) -> Result<()> {
     file(fixture, "password", PASSWORD)?;
     file(fixture, "main.conf", "listen 80")?;
-    let stack = "version: '3.8'\nservices:\n  web:\n    image: skep-test\n    secrets: [password]\n    configs:\n      - {source: main, target: /etc/main.conf}\n\
+    let stack = "version: '3.8'\nservices:\n  web:\n    image: skep-test\n    stop_signal: SIGKILL\n    secrets: [password]\n    configs:\n      - {source: main, target: /etc/main.conf}\n\
                  secrets:\n  password: {file: ./password}\nconfigs:\n  main: {file: ./main.conf}\n";
     let stack = file(fixture, "stack.yml", stack)?;
     let deploy = [
@@ -248,13 +248,62 @@ fn a_stack_brings_its_secrets_and_configs(fixture: &Fixture) -> Result<()> {
         &["cat", "/run/secrets/password", "/etc/main.conf"],
     )?;
     ensure!(seen == format!("{PASSWORD}listen 80"), "{seen}");
-    file(fixture, "main.conf", "listen 81")?;
-    let error = fixture.refused(&deploy)?;
-    ensure!(error.contains("only updates to Labels are allowed"), "{error}");
+    changed_contents_roll_out(fixture, &deploy)?;
     // Its tasks still run when the secrets go.
     fixture.docker(&["stack", "rm", "shop"])?;
     let left =
         fixture.docker(&["secret", "ls", "--quiet"])? + &fixture.docker(&["config", "ls", "--quiet"])?;
     ensure!(left.is_empty(), "{left}");
     wait_until_nothing_is_kept(fixture)
+}
+
+/// Waits until the only task of `shop_web` reads these contents, and the service has had `tasks` tasks.
+fn wait_for_contents(fixture: &Fixture, expected: &str, tasks: usize) -> Result<()> {
+    until(expected, DEFAULT_TIMEOUT, || {
+        let running = swarm::containers(&fixture.cluster, "shop_web")?;
+        ensure!(running.len() == 1, "{running:?}");
+        let read = ["cat", "/run/secrets/password", "/etc/main.conf"];
+        let seen = inside(fixture, &running[0], &read)?;
+        ensure!(seen == expected, "{seen}");
+        Ok(Some(()))
+    })?;
+    let history = fixture.docker(&["service", "ps", "shop_web"])?;
+    ensure!(history.lines().skip(1).count() == tasks, "{history}");
+    Ok(())
+}
+
+/// Returns the warnings.
+fn roll_back(fixture: &Fixture) -> Result<String> {
+    let output = fixture
+        .node(1)
+        .docker(&["service", "rollback", "--detach", "shop_web"])?;
+    let warnings = output.stderr.clone();
+    output.ok().map(|_| warnings)
+}
+
+fn changed_contents_roll_out(fixture: &Fixture, deploy: &[&str]) -> Result<()> {
+    file(fixture, "main.conf", "listen 81")?;
+    file(fixture, "password", "two ")?;
+    let error = fixture.refused(deploy)?;
+    ensure!(error.contains("skep.secret.mutable=true"), "{error}");
+    let stack = std::fs::read_to_string(deploy[3])?;
+    let labelled = "./password, labels: {skep.secret.mutable: 'true'}";
+    file(fixture, "stack.yml", &stack.replace("./password", labelled))?;
+    fixture.docker(deploy)?;
+    wait_for_contents(fixture, "two listen 81", 2)?;
+    roll_back(fixture)?;
+    wait_for_contents(fixture, &format!("{PASSWORD}listen 80"), 3)?;
+
+    let node = fixture.node(2);
+    let update = ["secret", "update", "shop_password", "-"];
+    let input = std::fs::File::open(file(fixture, "password", "three ")?)?;
+    let output = node.skep_command(&update)?.stdin(input).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    wait_for_contents(fixture, "three listen 80", 4)?;
+    let versions = node.skep(&["secret", "versions", "shop_password"])?;
+    ensure!(versions.matches("replaced").count() == 2, "{versions}");
+    node.skep(&["secret", "revoke", "shop_password"])?;
+    let warnings = roll_back(fixture)?;
+    ensure!(warnings.contains("shop_password was revoked"), "{warnings}");
+    wait_for_contents(fixture, "three listen 80", 4)
 }

@@ -12,6 +12,7 @@ use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
+    ("devices_reach_a_task", devices_reach_a_task),
     (
         "a_container_is_as_its_options_say",
         a_container_is_as_its_options_say,
@@ -196,4 +197,75 @@ fn mounts_that_cannot_be_are_the_tasks_to_tell(fixture: &Fixture) -> Result<()> 
         })?;
     }
     fixture.remove(&["missing", "relative"])
+}
+
+fn devices_reach_a_task(fixture: &Fixture) -> Result<()> {
+    let create = [
+        "service",
+        "create",
+        "--detach",
+        "--no-resolve-image",
+        "--name",
+        "devices",
+    ];
+    let error = fixture.refused(
+        &[
+            &create[..],
+            &["--container-label", "skep.devices=zero", "busybox"],
+        ]
+        .concat(),
+    )?;
+    ensure!(error.contains("'zero' is not a device"), "{error}");
+    let options = [
+        "--container-label",
+        "skep.devices=/dev/zero:/dev/sensor:r",
+        "--stop-signal",
+        "SIGKILL",
+    ];
+    let tasks = fixture.create("devices", &options, "1/1")?;
+    let seen = inside(
+        fixture,
+        &tasks[0],
+        "stat -c %t:%T /dev/sensor; head -c 3 /dev/sensor | wc -c",
+    )?;
+    ensure!(seen == "1:5\n3", "{seen}");
+    a_cdi_device_reaches_a_task(fixture)?;
+    let missing = ["--container-label-add", "skep.devices=/dev/missing", "devices"];
+    fixture.docker(
+        &[
+            &["service", "update", "--detach", "--no-resolve-image"],
+            &missing[..],
+        ]
+        .concat(),
+    )?;
+    until("an error that names the device", DEFAULT_TIMEOUT, || {
+        let errors = fixture.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "devices"])?;
+        ensure!(errors.contains("/dev/missing"), "{errors}");
+        Ok(Some(()))
+    })?;
+    fixture.remove(&["devices"])
+}
+
+fn a_cdi_device_reaches_a_task(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
+    let version = node
+        .engine(&["version", "--format", "{{.Server.APIVersion}}"])?
+        .ok()?;
+    // Engine 28.2, with API 1.50, is the first that enables CDI by default.
+    if version.as_str() < "1.50" {
+        println!("    SKIPPED: this Engine has no CDI");
+        return Ok(());
+    }
+    let device = json!({"path": "/dev/gpu0", "hostPath": "/dev/zero"});
+    let spec = json!({"cdiVersion": "0.5.0", "kind": "example.com/gpu", "devices": [
+        {"name": "first", "containerEdits": {"deviceNodes": [device]}},
+    ]});
+    let write = format!("mkdir -p /run/cdi && echo '{spec}' >/run/cdi/gpu.json");
+    node.exec(&["sh", "-c", &write])?.ok()?;
+    let options = "--container-label skep.devices=example.com/gpu=first --constraint node.hostname==node1";
+    let tasks = fixture.create("gpu", &options.split(' ').collect::<Vec<_>>(), "1/1")?;
+    let seen = inside(fixture, &tasks[0], "stat -c %t:%T /dev/gpu0")?;
+    ensure!(seen == "1:5", "{seen}");
+    node.exec(&["rm", "/run/cdi/gpu.json"])?.ok()?;
+    fixture.remove(&["gpu"])
 }

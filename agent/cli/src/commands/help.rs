@@ -13,7 +13,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
         "Traffic",
         &["gateway", "floating-ip", "ingress", "dns", "net", "test"],
     ),
-    ("Services and data", &["stack", "cron", "volume"]),
+    ("Services and data", &["stack", "secret", "cron", "volume"]),
     ("Monitoring", &["metrics", "alert"]),
     ("Swarm", &["swarm", "backup", "restore", "upgrade", "migrate"]),
     (
@@ -86,6 +86,7 @@ pub fn docker_command(arguments: &[String]) -> Option<String> {
         ["init" | "join" | "join-token" | "leave" | "unlock", ..] => ("docker swarm", 1),
         ["logs" | "scale" | "rollback" | "update" | "ls", ..] => ("docker service", 1),
         ["deploy", ..] => ("docker stack", 1),
+        ["secret", "update" | "revoke" | "versions", ..] => return None,
         ["service" | "node" | "network" | "secret" | "context", verb, ..] if !verb.starts_with('-') => {
             ("docker", 2)
         }

@@ -70,7 +70,7 @@ pub fn files(
         let Some(assignment) = desired
             .assignments
             .payloads
-            .get(&payload_key(kind, &reference.id))
+            .get(&payload_key(kind, &reference.content_id()))
         else {
             return Err(SecretFileError::Missing { kind: kind_name, id });
         };
@@ -148,7 +148,7 @@ impl TemplateFunctions<'_> {
             .desired
             .assignments
             .payloads
-            .get(&payload_key(kind, &reference.id));
+            .get(&payload_key(kind, &reference.content_id()));
         let assignment = assignment.ok_or_else(|| format!("{kind_name} {} not found", reference.id))?;
         Ok(String::from_utf8_lossy(&assignment.data).into_owned())
     }
@@ -189,6 +189,7 @@ mod tests {
             id: id.into(),
             name: id.into(),
             file: Some(file),
+            revision: 0,
         }
     }
 

@@ -13,6 +13,7 @@ use skep_orchestrator::template::TemplateValues;
 use skep_orchestrator::template::spec::expand_spec;
 
 mod context;
+mod devices;
 mod mounts;
 
 pub use context::{CreateError, NodeContext};
@@ -231,6 +232,7 @@ fn host_config(
     // DNS settings also apply on overlays, because queries for non-swarm names are forwarded to the Engine's
     // embedded resolver.
     let dns = spec.dns.clone().unwrap_or_default();
+    let devices = devices::devices(spec, context)?;
     Ok(HostConfig {
         nano_cpus: above_zero(limits.nano_cpus),
         memory: above_zero(limits.memory),
@@ -243,6 +245,8 @@ fn host_config(
         ulimits: Some(ulimits.collect::<Vec<_>>()).filter(|u| !u.is_empty()),
         log_config,
         mounts: Some(mounts(spec, context)?),
+        devices: devices.mappings,
+        device_requests: devices.requests,
         port_bindings: Some(port_bindings(task)),
         cap_add: non_empty_list(&spec.capability_add),
         cap_drop: non_empty_list(&spec.capability_drop),

@@ -84,7 +84,9 @@ async fn only_labels_change() {
     let (status, answer) = server
         .call("POST", &path, Some(body(json!({"a": "b"}), json!("eA=="))))
         .await;
-    let text = format!("{INVALID}only updates to Labels are allowed");
+    let text = format!(
+        "{INVALID}only updates to Labels are allowed: to replace the content of secret key, give it the label skep.secret.mutable=true, or run 'skep secret update key FILE'"
+    );
     assert_eq!((status, &answer["message"]), (400, &json!(text)));
     let changed = server
         .call("POST", &path, Some(body(json!({"a": "b"}), data())))
@@ -99,6 +101,33 @@ async fn only_labels_change() {
         .await;
     let text = "rpc error: code = Unknown desc = update out of sequence";
     assert_eq!((status, &answer["message"]), (500, &json!(text)));
+}
+
+#[tokio::test]
+async fn a_dry_run_compares_and_stores_nothing() {
+    let server = manager().await;
+    let body = json!({"Name": "key", "Data": base64(1)});
+    let (_, made) = server.call("POST", "/secrets/create", Some(body)).await;
+    let reference = json!({"SecretID": made["ID"], "SecretName": "key", "File": {"Name": "a"}});
+    let service = with_reference("Secrets", &reference);
+    server.call("POST", "/services/create", Some(service)).await;
+    for (size, dry_run, expected) in [
+        (1, true, json!({"Changed": false, "Services": []})),
+        (2, true, json!({"Changed": true, "Services": ["web"]})),
+        (2, false, json!({"Changed": true, "Services": ["web"]})),
+        (2, true, json!({"Changed": false, "Services": ["web"]})),
+    ] {
+        let request = json!({"Data": base64(size), "DryRun": dry_run});
+        let response = server.call("POST", "/skep/secrets/key", Some(request)).await;
+        assert_eq!((response.0, response.1), (200, expected), "{size} {dry_run}");
+    }
+    for size in [0, 500 << 10] {
+        let request = json!({"Data": base64(size), "DryRun": true});
+        assert_eq!(
+            server.call("POST", "/skep/secrets/key", Some(request)).await.0,
+            400
+        );
+    }
 }
 
 #[tokio::test]

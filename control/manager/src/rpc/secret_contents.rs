@@ -2,7 +2,7 @@
 //! assignments can thus be larger than one message, and a node that switches to another manager gets only the
 //! contents that it lacks.
 //!
-//! The content of a secret or config never changes, so its id identifies the content. Contents are sent
+//! An assignment's id identifies one revision of the content, which never changes. Contents are sent
 //! before the assignments, so a node acts on a set of assignments only after all its contents have arrived.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -19,6 +19,20 @@ pub struct PayloadReference {
     pub name: String,
     #[prost(message, optional, tag = "3")]
     pub file: Option<FileTarget>,
+    /// The revision of the content. The managers choose it, and the API does not show it.
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+}
+
+impl PayloadReference {
+    /// Identifies the referenced content in a node's assignments. A node needs two contents of one secret or
+    /// config during an update.
+    pub fn content_id(&self) -> String {
+        match self.revision {
+            0 => self.id.clone(),
+            revision => format!("{}.{revision}", self.id),
+        }
+    }
 }
 
 /// The file from which a container reads a secret or config.
@@ -82,6 +96,7 @@ pub mod secrets {
             id: json.secret_id,
             name: json.secret_name,
             file: json.file,
+            revision: 0,
         };
         Ok(list.into_iter().map(reference).collect())
     }
@@ -115,6 +130,7 @@ pub mod configs {
                 id: json.config_id,
                 name: json.config_name,
                 file: json.file,
+                revision: 0,
             }),
         };
         let list: Result<_, _> = list.into_iter().map(reference).collect();

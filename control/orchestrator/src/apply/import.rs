@@ -7,6 +7,7 @@ use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult};
 use super::{service, task};
+use crate::secret_config::revisions;
 use crate::state::{ClusterState, has_ended};
 
 /// Imports a service. It passes the same checks as a new service, and gets new virtual IPs.
@@ -19,8 +20,10 @@ pub fn service(state: &mut ClusterState, at: ApplyContext, c: &ImportService) ->
     }
     let id = old.id.clone();
     service::create(state, at, &CreateService { id, spec })?;
+    let mut spec = old.spec.clone();
+    revisions::pin(state, None, &mut spec);
     if let Some(mut created) = state.services.edit(&old.id) {
-        created.spec = old.spec.clone();
+        created.spec = spec;
         created.previous_spec.clone_from(&old.previous_spec);
         created.import.clone_from(&old.import);
         created.meta.created_at = old.meta.created_at;

@@ -1,16 +1,18 @@
 //! Creates, changes and removes secrets and configs. Returns the errors "only updates to Labels are allowed"
 //! and "is in use by the following services". `control/orchestrator/src/secret_config.rs` limits their names
-//! and sizes.
+//! and sizes. `control/orchestrator/src/secret_config/revisions.rs` decides which content a service gets.
 //!
 //! In Swarm: swarmkit manager/controlapi/secret.go, config.go.
 
 use std::sync::Arc;
 
+use prost::bytes::Bytes;
 use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult, check_version};
 use crate::errors::{duplicate, invalid, not_found};
-use crate::secret_config::references;
+use crate::labels;
+use crate::secret_config::{MUTABLE_LABEL, check_replaceable, references, revisions};
 use crate::state::ClusterState;
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreatePayload) -> ApplyResult {
@@ -25,26 +27,115 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreatePayload) -> 
         id: c.id.clone(),
         meta: at.new_meta(),
         spec: c.spec.clone(),
+        ..Payload::default()
     };
     state.payloads_mut(kind).insert(c.id.clone(), Arc::new(payload));
     Ok(Applied::default())
 }
 
-/// Updates the labels. Unchanged data is accepted, because every `docker stack deploy` resends all secrets
-/// and configs in full.
+/// Updates the labels and the content. Unchanged content is always accepted, because every
+/// `docker stack deploy` resends all secrets and configs in full.
 pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdatePayload) -> ApplyResult {
+    const ONLY_LABELS: &str = "only updates to Labels are allowed";
     let kind = c.kind();
     let found = state.payloads_mut(kind).get_mut(&c.id);
     let payload = found.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
-    let stored = &payload.spec;
-    let is_same_data = c.spec.data.is_empty() || c.spec.data == stored.data;
-    if c.spec.name != stored.name || !is_same_data {
-        return Err(invalid("only updates to Labels are allowed"));
+    let name = &payload.spec.name;
+    if c.spec.name != *name {
+        return Err(invalid(ONLY_LABELS));
+    }
+    let has_data = !c.spec.data.is_empty();
+    if has_data && c.spec.data != payload.spec.data {
+        check_replaceable(kind, &payload.spec)?;
+        if kind == PayloadKind::Secret && labels::flag(&c.spec.labels, MUTABLE_LABEL) != Some(true) {
+            return Err(invalid(format!(
+                "{ONLY_LABELS}: to replace the content of secret {name}, give it the label {MUTABLE_LABEL}=true, or run 'skep secret update {name} FILE'"
+            )));
+        }
     }
     check_version(&payload.meta, payload.meta.version, c.version)?;
     let payload = Arc::make_mut(payload);
     payload.spec.labels.clone_from(&c.spec.labels);
+    if has_data {
+        store_content(payload, at, &c.spec.data);
+    }
     at.touch(&mut payload.meta);
+    Ok(Applied::default())
+}
+
+/// Replaces or revokes content, and updates the services if the command asks for it.
+pub fn update_content(state: &mut ClusterState, at: ApplyContext, c: &UpdateContent) -> ApplyResult {
+    let kind = c.kind();
+    let found = state.payloads_mut(kind).get_mut(&c.id);
+    let payload = found.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
+    if c.data.as_ref().is_some_and(|data| *data != payload.spec.data) {
+        check_replaceable(kind, &payload.spec)?;
+    }
+    let payload = Arc::make_mut(payload);
+    if let Some(data) = &c.data {
+        store_content(payload, at, data);
+    }
+    if c.revoke {
+        payload.old_contents.clear();
+    }
+    at.touch(&mut payload.meta);
+    let current = payload.revision;
+    if c.roll_out || c.revoke {
+        let outdated = state.services.values().filter(|service| {
+            revisions::revision_in(&service.spec.task, kind, &c.id).is_some_and(|used| used != current)
+        });
+        for service in outdated.cloned().collect::<Vec<_>>() {
+            roll_out(state, at, &service);
+        }
+    }
+    Ok(Applied::default())
+}
+
+/// Makes `data` the current content. Content that is already stored keeps its revision, so that the services
+/// which have it keep their tasks.
+fn store_content(payload: &mut Payload, at: ApplyContext, data: &Bytes) {
+    payload.written_index = at.index;
+    if payload.spec.data == *data {
+        return;
+    }
+    let known = payload.old_contents.iter().position(|old| old.data == *data);
+    let revision = match known {
+        Some(index) => payload.old_contents.remove(index).revision,
+        None => {
+            payload.last_revision += 1;
+            payload.last_revision
+        }
+    };
+    payload.old_contents.push(OldContent {
+        revision: std::mem::replace(&mut payload.revision, revision),
+        data: std::mem::replace(&mut payload.spec.data, data.clone()),
+        replaced_at: at.now,
+    });
+}
+
+/// Starts an update of the service that changes only the revisions of its secrets and configs. Unlike other
+/// updates, it does not rerun a job.
+fn roll_out(state: &mut ClusterState, at: ApplyContext, old: &Service) {
+    let mut service = Service {
+        previous_spec: Some(old.spec.clone()),
+        spec_version: at.index,
+        user_version: at.index,
+        update_status: None,
+        update_progress: None,
+        ..old.clone()
+    };
+    revisions::pin(state, Some(old), &mut service.spec);
+    at.touch(&mut service.meta);
+    state.services.insert(old.id.clone(), Arc::new(service));
+}
+
+pub fn expire_contents(state: &mut ClusterState, at: ApplyContext) -> ApplyResult {
+    for (kind, id, revision) in revisions::expired(state, at.now) {
+        if let Some(payload) = state.payloads_mut(kind).get_mut(&id).map(Arc::make_mut) {
+            payload.old_contents.retain(|old| old.revision != revision);
+            at.touch(&mut payload.meta);
+        }
+    }
     Ok(Applied::default())
 }
 

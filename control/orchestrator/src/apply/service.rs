@@ -17,7 +17,7 @@ use crate::floating_ip::{address_of, scope_of};
 use crate::gateway::{self, name_bindings};
 use crate::ipam::{self, AddressAllocator, Family};
 use crate::network::port_limit::check_port_limit;
-use crate::secret_config::check_references;
+use crate::secret_config::{check_references, revisions};
 use crate::state::*;
 
 /// Log2 of the number of rows in a published service's load-balancing table. A node stores the table only if
@@ -65,6 +65,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
         bound_names: Vec::new(),
         import: None,
     };
+    revisions::pin(state, None, &mut service.spec);
     cron::sync_status(state, at, None, &mut service);
     service.ports = allocate_ports(state, &service)?;
     service.vips = allocate_vips(state, at, &service)?;
@@ -91,7 +92,9 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateService) -> 
             failed_precondition(message)
         })?
     } else {
-        c.spec.clone()
+        let mut spec = c.spec.clone();
+        revisions::pin(state, Some(&old), &mut spec);
+        spec
     };
     if mode_of(&spec) != mode_of(&old.spec) {
         return Err(refuse(Code::Unimplemented, "service mode change is not allowed"));
@@ -132,7 +135,7 @@ fn with_spec(
     state: &ClusterState,
     at: ApplyContext,
     old: &Service,
-    spec: ServiceSpec,
+    mut spec: ServiceSpec,
 ) -> Result<Service, Rejection> {
     cron::check_service(state, &spec)?;
     check_networks(state, &spec)?;
@@ -140,6 +143,7 @@ fn with_spec(
     check_port_conflicts(state, &spec, &old.id)?;
     check_port_limit(state, &spec, &old.id)?;
     check_references(state, &spec.task.container)?;
+    revisions::replace_missing(state, &mut spec);
     let mut service = old.clone();
     if spec != old.spec {
         service.spec_version = at.index;

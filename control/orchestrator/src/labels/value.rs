@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use ipnet::IpNet;
 use skep_model::{Nanos, duration, parse_ip};
 
-use crate::constraint;
 use crate::cron_schedule::{Schedule, find_zone};
+use crate::{constraint, devices};
 
 /// The max number of networks in one label.
 const MAX_NETWORKS: usize = 1024;
@@ -28,6 +28,8 @@ pub enum Type {
     Networks,
     /// Placement constraints, separated by commas.
     Constraints,
+    /// Device paths and CDI names, separated by commas.
+    Devices,
     Schedule,
     TimeZone,
     /// Free text, or a syntax that the code which reads the label validates itself.
@@ -46,6 +48,7 @@ impl Type {
             Type::Addresses => text.split(',').all(|part| part.trim().parse::<IpAddr>().is_ok()),
             Type::Networks => return parse_networks(text).map(drop),
             Type::Constraints => return constraint::parse_list(text).map(drop),
+            Type::Devices => return devices::parse(text).map(drop),
             Type::Schedule => return Schedule::parse(text, "").map(drop),
             Type::TimeZone => return find_zone(text).map(drop),
             Type::Text => true,
@@ -78,6 +81,7 @@ impl Type {
             Type::Addresses => "addresses such as 203.0.113.7,2001:db8::7",
             Type::Networks => "networks such as 10.0.0.0/8,192.168.1.7",
             Type::Constraints => "constraints such as node.labels.zone!=dmz, separated by commas",
+            Type::Devices => "devices such as /dev/ttyUSB0:/dev/zigbee:rw,nvidia.com/gpu=all",
             Type::Schedule => "a schedule",
             Type::TimeZone => "a time zone such as Europe/Berlin",
             Type::Text => "text",

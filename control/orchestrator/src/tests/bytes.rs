@@ -138,6 +138,7 @@ fn payload_bytes() {
     let reference = |id: &str| PayloadReference {
         id: id.into(),
         name: id.into(),
+        revision: 0,
         file: Some(FileTarget {
             name: "file".into(),
             uid: "1".into(),

@@ -94,7 +94,7 @@ impl States {
         for payload in items.payloads.values() {
             let mut secrets = items.tasks.values().flat_map(|task| &task.spec.container.secrets);
             assert!(
-                secrets.any(|secret| secret.id == payload.id),
+                secrets.any(|secret| secret.content_id() == payload.id),
                 "a node has a secret that it does not need"
             );
         }

@@ -333,3 +333,25 @@ fn the_grace_period_is_the_containers_stop_timeout() {
         Some(45)
     );
 }
+
+#[test]
+fn a_cdi_device_needs_engine_25() {
+    let mut task = task();
+    let labels = &mut task.spec.container.labels;
+    labels.insert("skep.devices".into(), "nvidia.com/gpu=all".into());
+    let create = |api_minor| {
+        create_params(
+            &task,
+            &NodeContext {
+                api_minor,
+                ..context()
+            },
+        )
+    };
+    assert!(matches!(create(43), Err(CreateError::EngineTooOld { .. })));
+    let requests = create(44).unwrap().body.host_config.unwrap().device_requests;
+    assert_eq!(
+        requests.unwrap()[0].device_ids,
+        Some(vec!["nvidia.com/gpu=all".into()])
+    );
+}

@@ -62,6 +62,7 @@ fn reference(reference: &mut Message) -> PayloadReference {
             gid: file.string(3),
             mode: file.uint32(4),
         }),
+        revision: 0,
     }
 }
 

@@ -81,5 +81,6 @@ fn payload(payload: &mut Message) -> Payload {
                 templating: spec.optional(3, "Templating", driver),
             }
         }),
+        ..Payload::default()
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use skep_model::*;
 use skep_orchestrator::placement_labels::stays_with_data;
+use skep_orchestrator::secret_config;
 use skep_orchestrator::state::{
     ClusterState, has_ended, is_job, mode_of, node_name, replicas_of, should_run,
 };
@@ -52,8 +53,7 @@ impl DesiredState {
         });
         objects.payloads.retain(|(kind, name), spec| {
             used.contains(&Dependency::Payload(*kind, name.clone()))
-                || (scope.has_stack_of(&spec.labels)
-                    && !skep_only_features::is_internal_secret_or_config(spec))
+                || (scope.has_stack_of(&spec.labels) && !secret_config::is_internal(spec))
         });
         let mut desired = DesiredState {
             objects,

@@ -103,6 +103,7 @@ fn normalize_service(state: &ClusterState, service: &Service) -> ServiceSpec {
     let container = &mut spec.task.container;
     for reference in container.secrets.iter_mut().chain(&mut container.configs) {
         reference.id.clear();
+        reference.revision = 0;
     }
     container.isolation = "default".to_string();
     spec.task.runtime = "container".to_string();

@@ -2,10 +2,9 @@
 //! floating IPs and `skep.*` labels.
 
 use skep_model::*;
-use skep_orchestrator::backup::KEY_SECRET;
 use skep_orchestrator::network::{allow_list, encryption};
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::{cron, dashboard, floating_ip, gateway, placement_labels};
+use skep_orchestrator::{cron, devices, floating_ip, gateway, placement_labels, secret_config};
 
 use super::normalized::NormalizedState;
 use super::scope::Scope;
@@ -27,12 +26,6 @@ pub fn is_skep_label(key: &str) -> bool {
 /// Whether this is one of Skep's own services, whose image the nodes build themselves.
 pub fn is_internal_service(spec: &ServiceSpec) -> bool {
     spec.task.container.image.starts_with("skep-own:")
-}
-
-/// Whether the secret or config is internal to Skep.
-pub fn is_internal_secret_or_config(spec: &PayloadSpec) -> bool {
-    let is_marked = |key: &String| key.starts_with("skep.gateway.") || key.starts_with("skep.alert");
-    spec.name == KEY_SECRET || spec.name == dashboard::SECRET_NAME || spec.labels.keys().any(is_marked)
 }
 
 pub fn add_notes(
@@ -63,6 +56,12 @@ pub fn add_notes(
             lose(
                 Loss::Features,
                 format!("it no longer runs by the schedule {schedule}"),
+            );
+        }
+        if spec.task.container.labels.contains_key(devices::LABEL) {
+            lose(
+                Loss::Features,
+                "Docker's Swarm mode gives it no devices".to_string(),
             );
         }
         for (option, since) in newer_options(&spec.task) {
@@ -121,7 +120,7 @@ fn note_objects(skep: &ClusterState, desired: &NormalizedState, notes: &mut Note
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let specs = skep.payloads(kind).values().map(|payload| &payload.spec);
         let stays = |spec: &&PayloadSpec| {
-            is_internal_secret_or_config(spec) && !desired.payloads.contains_key(&(kind, spec.name.clone()))
+            secret_config::is_internal(spec) && !desired.payloads.contains_key(&(kind, spec.name.clone()))
         };
         internal.extend(specs.filter(stays).map(|spec| spec.name.as_str()));
     }

@@ -1,10 +1,10 @@
-//! Tests the loops that finish a rotation of the probe key or the root certificate, or raise the swarm's
-//! feature level.
+//! Tests the loops that finish a rotation of the probe key or the root certificate, raise the swarm's feature
+//! level, or delete the old contents of secrets.
 
 use skep_orchestrator::root_ca;
 
 use super::*;
-use crate::leader::{probe_key, root_rotation, upgrade};
+use crate::leader::{old_contents, probe_key, root_rotation, upgrade};
 
 fn with_an_exposed_key(node_ids: &[&str]) -> Leader {
     let leader = Leader::with_nodes(node_ids);
@@ -109,4 +109,26 @@ async fn the_level_rises_after_a_week_even_if_the_first_proposal_fails() {
     assert_eq!(log.proposals(), 0);
     advance_seconds(3600).await;
     assert_eq!((log.cluster().level, log.proposals()), (feature_level::LATEST, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_content_goes_after_30_days_even_if_the_first_proposal_fails() {
+    let log = Leader::with_nodes(&["a"]).log;
+    let secret = Payload {
+        id: "key".into(),
+        revision: 1,
+        old_contents: vec![OldContent {
+            replaced_at: EPOCH,
+            ..OldContent::default()
+        }],
+        ..Payload::default()
+    };
+    log.edit(|state| drop(state.secrets.insert("key".into(), Arc::new(secret.clone()))));
+    tokio::spawn(old_contents::expire(log.clone()));
+    log.fail(1);
+    advance_seconds(30 * 24 * 3600 - 60).await;
+    assert_eq!(log.proposals(), 0);
+    advance_seconds(3600).await;
+    assert_eq!(log.proposals(), 2);
+    assert!(log.state.borrow().secrets["key"].old_contents.is_empty());
 }

@@ -134,6 +134,7 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
                 let reference = |name: &str| PayloadReference {
                     id: name.to_string(),
                     name: name.to_string(),
+                    revision: 0,
                     file: Some(FileTarget {
                         name: name.to_string(),
                         ..Default::default()

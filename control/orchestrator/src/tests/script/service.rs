@@ -155,6 +155,7 @@ fn port(text: &str) -> PortConfig {
 fn payload_reference(text: &str) -> PayloadReference {
     let (name, target) = text.split_once(':').unwrap_or((text, text));
     PayloadReference {
+        revision: 0,
         id: name.into(),
         name: name.into(),
         file: Some(FileTarget {

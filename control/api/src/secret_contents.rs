@@ -1,0 +1,101 @@
+//! Serves `/skep/secrets/NAME` and `/skep/configs/NAME`, which list, replace and revoke contents.
+//! `control/orchestrator/src/secret_config/revisions.rs` decides which content a service gets.
+//!
+//! No response has a hash of a content, because a hash lets its reader guess passwords offline.
+
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use skep_model::api::secrets::{ContentRequest, ContentResponse, ContentVersion};
+use skep_model::{Change, Payload, PayloadKind, Rejection, SECOND, Service, ServiceSpec, UpdateContent};
+use skep_orchestrator::secret_config::revisions::revision_in;
+use skep_orchestrator::secret_config::{check_replaceable, check_size};
+use skep_orchestrator::state::ClusterState;
+
+use crate::Api;
+use crate::core::find;
+use crate::events::now;
+use crate::response::{ApiResult, api_error, bad_request, lookup, ok, read_skep_json, require_manager};
+
+pub async fn handle(
+    api: &Api,
+    kind: PayloadKind,
+    method: &str,
+    reference: &str,
+    body: Incoming,
+) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
+    let request: Option<ContentRequest> = match method {
+        "GET" => None,
+        "POST" => Some(read_skep_json(body).await?),
+        _ => return Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+    };
+    manager.barrier().await?;
+    let (state, payload) = lookup(&manager, |state| find::payload(state, kind, reference)).await?;
+    let Some(request) = request else {
+        return ok(&versions(&state, kind, &payload));
+    };
+    let keeps_content = request.revoke && request.data.is_empty();
+    let data = (!keeps_content).then_some(request.data);
+    let response = compare(
+        &state,
+        kind,
+        &payload,
+        data.as_deref().unwrap_or(&payload.spec.data),
+    )
+    .map_err(|rejection| bad_request(rejection.message))?;
+    if !request.dry_run {
+        let change = UpdateContent {
+            kind: kind.into(),
+            id: payload.id.clone(),
+            data,
+            roll_out: request.roll_out,
+            revoke: request.revoke,
+        };
+        manager.propose(Change::UpdateContent(change)).await?;
+    }
+    ok(&response)
+}
+
+/// Checks the new content, and reports what it changes.
+fn compare(
+    state: &ClusterState,
+    kind: PayloadKind,
+    payload: &Payload,
+    data: &[u8],
+) -> Result<ContentResponse, Rejection> {
+    let changed = payload.spec.data != data;
+    if changed {
+        check_size(kind, data)?;
+        check_replaceable(kind, &payload.spec)?;
+    }
+    let services = service_names(state, |service| {
+        let revision = revision_in(&service.spec.task, kind, &payload.id);
+        revision.is_some_and(|revision| payload.content(revision).is_none_or(|used| used != data))
+    });
+    Ok(ContentResponse { changed, services })
+}
+
+fn versions(state: &ClusterState, kind: PayloadKind, payload: &Payload) -> Vec<ContentVersion> {
+    let now = now();
+    let old = payload.old_contents.iter().rev();
+    let old = old.map(|old| (old.revision, Some((now - old.replaced_at) / SECOND)));
+    let all = [(payload.revision, None)].into_iter().chain(old);
+    let versions = all.map(|(revision, replaced_seconds_ago)| {
+        let uses = |spec: &ServiceSpec| revision_in(&spec.task, kind, &payload.id) == Some(revision);
+        ContentVersion {
+            replaced_seconds_ago,
+            services: service_names(state, |service| uses(&service.spec)),
+            rollbacks: service_names(state, |service| {
+                !uses(&service.spec) && service.previous_spec.as_ref().is_some_and(uses)
+            }),
+        }
+    });
+    versions.collect()
+}
+
+fn service_names(state: &ClusterState, is_match: impl Fn(&Service) -> bool) -> Vec<String> {
+    let services = state.services.values().filter(|service| is_match(service));
+    let mut names: Vec<String> = services.map(|service| service.spec.name.clone()).collect();
+    names.sort_unstable();
+    names
+}

@@ -1,0 +1,105 @@
+//! Decides which content of a secret or config a service gets, and when old contents expire.
+//!
+//! Each reference in a service's spec is pinned to one revision. A new revision therefore replaces tasks like
+//! any other change of the spec, and a rollback restores the old revision.
+//!
+//! `docker stack deploy` sends all secrets and configs first, and then updates each service. Storing content
+//! changes no service, so that the new content and the new image arrive in one update.
+
+use skep_model::*;
+
+use super::references;
+use crate::state::{By, ClusterState, has_ended};
+
+/// How long an old content is kept after it was replaced.
+pub const RETENTION: Nanos = 30 * 24 * 3600 * SECOND;
+/// Only this many old contents are kept for [`RETENTION`], because the managers hold them in memory. A content
+/// that a service or its rollback needs is kept regardless of this limit.
+const MAX_OLD_CONTENTS: usize = 10;
+
+/// The revision of a secret or config in a task's spec. `None` if the spec does not refer to `id`.
+pub fn revision_in(spec: &TaskSpec, kind: PayloadKind, id: &str) -> Option<u64> {
+    let found = references(&spec.container).find(|(other, reference)| *other == kind && reference.id == id);
+    found.map(|(_, reference)| reference.revision)
+}
+
+/// Pins the references in a service's new spec. `old` is the service before the update.
+///
+/// The service gets the current content if a client has sent it since the service's last update. Otherwise
+/// the service keeps its content, so that scaling a service does not undo its rollback.
+pub fn pin(state: &ClusterState, old: Option<&Service>, spec: &mut ServiceSpec) {
+    set_revisions(state, spec, |kind, payload, _| {
+        let old = old.filter(|old| old.user_version > payload.written_index)?;
+        revision_in(&old.spec.task, kind, &payload.id)
+    });
+}
+
+/// Pins references to expired or revoked contents to the current content. A rollback thus still restores the
+/// rest of the spec.
+pub fn replace_missing(state: &ClusterState, spec: &mut ServiceSpec) {
+    set_revisions(state, spec, |_, _, revision| Some(revision));
+}
+
+/// Gives each reference the revision that `choose` returns, if that content exists, and else the current
+/// revision.
+fn set_revisions(
+    state: &ClusterState,
+    spec: &mut ServiceSpec,
+    choose: impl Fn(PayloadKind, &Payload, u64) -> Option<u64>,
+) {
+    let container = &mut spec.task.container;
+    let secrets = container.secrets.iter_mut().map(|r| (PayloadKind::Secret, r));
+    let configs = container.configs.iter_mut().map(|r| (PayloadKind::Config, r));
+    for (kind, reference) in secrets.chain(configs) {
+        if let Some(payload) = state.payloads(kind).get(&reference.id) {
+            reference.revision = choose(kind, payload, reference.revision)
+                .filter(|revision| payload.content(*revision).is_some())
+                .unwrap_or(payload.revision);
+        }
+    }
+}
+
+/// Warns about each content that a rollback to `spec` cannot restore.
+pub fn rollback_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
+    let missing = references(&spec.task.container).filter(|(kind, reference)| {
+        let payload = state.payloads(*kind).get(&reference.id);
+        payload.is_some_and(|payload| payload.content(reference.revision).is_none())
+    });
+    let warnings = missing.map(|(kind, reference)| {
+        format!(
+            "the earlier content of {} {} was revoked or has expired: the service gets the current content",
+            kind.as_str(),
+            reference.name
+        )
+    });
+    warnings.collect()
+}
+
+/// The old contents that have expired, as (kind, id, revision).
+pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<(PayloadKind, String, u64)> {
+    let mut expired = Vec::new();
+    for kind in [PayloadKind::Secret, PayloadKind::Config] {
+        for payload in state.payloads(kind).values() {
+            for (newer, old) in payload.old_contents.iter().rev().enumerate() {
+                let is_due = newer >= MAX_OLD_CONTENTS || now.saturating_sub(old.replaced_at) >= RETENTION;
+                if is_due && !is_needed(state, kind, &payload.id, old.revision, now) {
+                    expired.push((kind, payload.id.clone(), old.revision));
+                }
+            }
+        }
+    }
+    expired
+}
+
+/// Whether a service, an unfinished task or the rollback of a recent update uses this content.
+fn is_needed(state: &ClusterState, kind: PayloadKind, id: &str, revision: u64, now: Timestamp) -> bool {
+    let uses = |spec: &TaskSpec| revision_in(spec, kind, id) == Some(revision);
+    let needs = |service: &Service| {
+        let is_recent = now.saturating_sub(service.meta.updated_at) < RETENTION;
+        let previous = service.previous_spec.as_ref().filter(|_| is_recent);
+        uses(&service.spec.task) || previous.is_some_and(|spec| uses(&spec.task))
+    };
+    let mut tasks = state.tasks.by(By::Payload, id);
+    state.services.values().any(|service| needs(service))
+        || tasks.any(|task| !has_ended(task) && uses(&task.spec))
+}
