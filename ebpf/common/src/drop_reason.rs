@@ -68,6 +68,12 @@ drop_reasons! {
     SearchLimit = 38, "too many packets of unknown flows just after a service changed";
     NoTunnel = 40, "encrypted network, and no key of the other node is known here";
     WrongWay = 41, "overlay packet of an encrypted network outside the tunnel, or the other way round";
+    Isolated = 44, "to another stack on an isolated network (skep net isolate)";
+    IngressRule = 45, "sender that the receiver's label skep.network.from does not name";
+    EgressRule = 46, "destination that the sender's label skep.network.out does not name";
+    /// Nodes are exempt from allow lists. Under network policy, their containers are not.
+    RestrictedPort = 47, "container to a published port with an allow list, under network policy";
+    UnknownWorkload = 48, "network policy applies, and this node does not know the container's service yet";
     /// This reason and the next are the IPv6 equivalents of `SpoofedArp` and `ArpUnknown`.
     SpoofedNeighbour = 50, "IPv6 neighbour discovery in another's name";
     NeighbourUnknown = 51, "IPv6 neighbour solicitation for an address nobody has";

@@ -21,6 +21,9 @@ use crate::Address;
 pub const FLOW_VIP: u8 = 1;
 /// A value of `FlowKey::kind`: the flow goes to a published port. `server` is the task and its port.
 pub const FLOW_MESH: u8 = 2;
+/// A value of `FlowKey::kind`: the flow translates nothing, and records that network policy has allowed a
+/// connection. `client` is the end with the higher port, so that both directions have the same key.
+pub const FLOW_POLICY: u8 = 3;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
@@ -62,6 +65,8 @@ pub const ORIGIN_HOST: u8 = 2;
 pub const FLOW_DSR: u8 = 1;
 /// `FlowValue::flags`: the client dialed a floating IP, so replies leave through the address's active node.
 pub const FLOW_INGRESS: u8 = 2;
+/// `FlowValue::flags`: the key's `server` has opened this [`FLOW_POLICY`] flow.
+pub const FLOW_REVERSED: u8 = 4;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
@@ -77,7 +82,7 @@ pub struct FlowValue {
     pub forward: u8,
     pub reverse: u8,
     pub origin: u8,
-    /// A combination of [`FLOW_DSR`] and [`FLOW_INGRESS`].
+    /// A combination of [`FLOW_DSR`], [`FLOW_INGRESS`] and [`FLOW_REVERSED`].
     pub flags: u8,
     /// The entry node of the client's last packet.
     pub return_node: u32,
@@ -90,6 +95,26 @@ pub struct FlowValue {
     /// Afterwards, it approximates the client's next sequence number. Once the task has sent a FIN, it is the
     /// sequence number of that segment.
     pub sequence: u32,
+}
+
+/// A [`FLOW_POLICY`] flow has no original destination, and stores the policy's decision in `dialed` instead.
+impl FlowValue {
+    /// The value of `POLICY_GENERATION` at which the connection was last allowed.
+    #[inline(always)]
+    pub const fn generation(&self) -> u32 {
+        self.dialed.words_be[0]
+    }
+
+    /// The identity of the DNS pattern that allowed the connection, or 0.
+    #[inline(always)]
+    pub const fn pattern(&self) -> u64 {
+        (self.dialed.words_be[1] as u64) << 32 | self.dialed.words_be[2] as u64
+    }
+
+    #[inline(always)]
+    pub const fn set_decision(&mut self, generation: u32, pattern: u64) {
+        self.dialed.words_be = [generation, (pattern >> 32) as u32, pattern as u32, 0];
+    }
 }
 
 /// Identifies a fragmented datagram. The map's value holds the ports from the first fragment.

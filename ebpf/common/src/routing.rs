@@ -15,7 +15,8 @@ pub struct HostAliasValue {
     pub bridge_address_be: u32,
     pub bridge_ifindex: u32,
     pub bridge_mac: [u8; 6],
-    pub pad: u16,
+    /// 1 if the endpoint has egress rules.
+    pub has_egress_rules: u16,
 }
 
 /// The max number of networks that one endpoint routes for.

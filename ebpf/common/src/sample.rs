@@ -30,7 +30,11 @@ pub struct Sample {
     pub dropped: u8,
     /// 1 if the packet is a TCP reset that means "connection refused".
     pub refuses: u8,
-    pub _pad: [u8; 3],
+    /// 1 if the packet is a TCP SYN.
+    pub opens: u8,
+    /// The number of the [`crate::DropReason`] that a rule in audit mode would have caused, or 0.
+    pub audited: u8,
+    pub _pad: u8,
 }
 
 /// The slots of `WATCH`, which holds the sampling program for each address family while `skep flows` runs.

@@ -5,7 +5,7 @@
 //! flow's state only if it has a sequence number that a forger cannot know. A task's packets are always
 //! trusted, because the task's node has checked the sender.
 
-use crate::{FIN, FLOW_VIP, FlowValue, RST, SEEN, STRICT_SEQUENCE, UNVERIFIED_FIN, UNVERIFIED_RST};
+use crate::{FIN, FLOW_MESH, FlowValue, RST, SEEN, STRICT_SEQUENCE, UNVERIFIED_FIN, UNVERIFIED_RST};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -193,14 +193,14 @@ pub enum HalfOpen {
     Connections,
     /// The table for UDP flows to published ports.
     Datagrams,
-    /// The table for flows from containers to virtual IPs.
+    /// The table for flows from containers to virtual IPs, and for the flows of network policy.
     Vip,
 }
 
 impl HalfOpen {
     #[inline(always)]
     pub const fn of(kind: u8, protocol: u8) -> Self {
-        if kind == FLOW_VIP {
+        if kind != FLOW_MESH {
             Self::Vip
         } else if protocol == TCP {
             Self::Connections

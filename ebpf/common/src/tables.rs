@@ -89,6 +89,8 @@ pub struct InterfaceValue {
     /// The last four bytes of the container's MAC address on this interface. See [`crate::mac_with_tail`].
     pub mac_tail: u32,
     pub ingress: Address,
+    /// The `POLICY_` bits of `address`.
+    pub policy: u32,
 }
 
 /// The key of `SOURCES`, which lists the source addresses that each container may use.
@@ -105,6 +107,8 @@ pub struct SourceValue {
     pub network: u32,
     /// The VIP of the service that the source address belongs to. It is kept while the task drains.
     pub vip: Address,
+    /// The `POLICY_` bits of the source address.
+    pub policy: u32,
 }
 
 /// `NetworkValue::flags`: the network has no external connectivity.
@@ -145,6 +149,8 @@ pub const ENDPOINT_VIP: u32 = 2;
 pub const ENDPOINT_SERVING: u32 = 1;
 /// `EndpointValue::flags`: its network is [`NETWORK_ENCRYPTED`].
 pub const ENDPOINT_ENCRYPTED: u32 = 2;
+/// `EndpointValue::flags`: network policy applies to the endpoint, so its traffic is checked and tracked.
+pub const ENDPOINT_POLICY: u32 = 4;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
@@ -398,7 +404,7 @@ pub const MAX_PUBLISHED: u32 = 1 << 17;
 pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;
 
 const _: () = assert!(size_of::<Config>() == 44);
-const _: () = assert!(size_of::<InterfaceValue>() == 120);
+const _: () = assert!(size_of::<InterfaceValue>() == 124);
 const _: () = assert!(size_of::<EndpointKey>() == 20);
 const _: () = assert!(size_of::<EndpointValue>() == 40);
 const _: () = assert!(size_of::<NetworkValue>() == 56);
@@ -413,7 +419,10 @@ const _: () = assert!(size_of::<AllowedKey>() == 20);
 #[cfg(feature = "user")]
 mod pod {
     use super::*;
-    use crate::{FlowKey, FlowValue, FragmentKey, FragmentValue, Sample};
+    use crate::{
+        EgressKey, FlowKey, FlowValue, FragmentKey, FragmentValue, Ports, ResolvedValue, RuleKey, Sample,
+        ViolationKey, Workload,
+    };
 
     macro_rules! pod {
         ($($name:ty),*) => { $(
@@ -426,6 +435,12 @@ mod pod {
     pod!(
         Address,
         Config,
+        Workload,
+        RuleKey,
+        Ports,
+        EgressKey,
+        ResolvedValue,
+        ViolationKey,
         InterfaceValue,
         SourceKey,
         SourceValue,

@@ -3,6 +3,7 @@
 //! tables, and `eviction` chooses flows to evict. `sockets` lists the addresses at which local processes
 //! reach published ports. `free_list` and `diff` help to write the maps. `btf_fallback` adapts the programs
 //! to a kernel without BTF. `history` versions the task lists, and `routes` finds displaced flows.
+//! `policy` adds network policy to the contents.
 
 pub mod btf_fallback;
 pub mod diff;
@@ -10,6 +11,7 @@ pub mod flow_eviction;
 pub mod free_list;
 pub mod local_access;
 pub mod map_contents;
+pub mod policy;
 pub mod published;
 pub mod routes;
 pub mod rows;

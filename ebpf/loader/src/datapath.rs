@@ -5,6 +5,7 @@
 //! - `publish` writes published ports.
 //! - `flows` counts and expires flows.
 //! - `liveness` records dead nodes, and the active node of each floating IP.
+//! - `policy` admits resolved addresses, and counts violations.
 //! - `sockets` lets local processes reach published ports.
 //! - `flow_sampling` samples packets for `skep flows`.
 //! - `route_announcer` announces flows that are not on the node that their hash selects.
@@ -14,6 +15,7 @@ mod dsr_test_packets;
 mod flow_sampling;
 mod flows;
 mod liveness;
+mod policy;
 mod previous_layout;
 mod publish;
 mod route_announcer;
@@ -32,6 +34,7 @@ use skep_ebpf_common::{Config, DropReason, LAYOUT};
 
 use crate::core::local_access::local_addresses;
 use crate::core::map_contents::{Contents, contents};
+use crate::core::policy::{Actual, EgressNetworks};
 use crate::core::slot_allocator::ArrayContents;
 use crate::io::attach_point::{AttachError, AttachPoint, Hook};
 use crate::io::cgroup::Group;
@@ -47,6 +50,7 @@ use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
 pub use flow_sampling::{FlowSample, Watch};
 pub use flows::FlowTables;
+pub use policy::ResolvedAddresses;
 use previous_layout::PreviousLayout;
 pub use route_announcer::FlowRoutes;
 
@@ -115,6 +119,8 @@ pub struct Datapath {
     previous: Option<PreviousLayout>,
     /// The task lists and rows in the kernel. This is empty after a restart, so the first sync rewrites them.
     written: ArrayContents,
+    /// Whether the policy may have changed since open connections were last evaluated.
+    is_policy_dirty: bool,
     /// A token whose weak references let a [`Watch`] detect that this `Datapath` was dropped.
     alive_token: Arc<()>,
 }
@@ -188,6 +194,7 @@ impl Datapath {
             older,
             previous,
             written: ArrayContents::default(),
+            is_policy_dirty: true,
             alive_token: Arc::default(),
         };
         datapath.take_over()?;
@@ -216,9 +223,13 @@ impl Datapath {
             self.has_ipv6 = true;
         }
         let macs = macs(tables, &mut report);
-        let desired = contents(tables, &self.maps.contents.endpoints.actual, &macs);
+        let mut desired = contents(tables, &self.maps.contents.endpoints.actual, &macs);
+        let egress_networks = self.add_policy(&mut desired, tables);
         let local = local_addresses(tables, self.config.mesh_address);
+        self.maps.egress_networks.add(&egress_networks)?;
         report.written += self.add(&desired)?;
+        // Policy comes first, so that no later error keeps a removed rule alive.
+        report.removed += self.prune_policy(&desired, &egress_networks)?;
         report.written += self.maps.local_addresses.add(&local)?;
         self.maps.set_metrics_port(tables.metrics_port)?;
         self.publish(tables, &mut report)?;
@@ -229,6 +240,36 @@ impl Datapath {
         report.removed += self.prune(&desired)?;
         self.remove_other_layouts();
         Ok(report)
+    }
+
+    /// Adds network policy to `desired`, and returns the desired contents of `EGRESS_NETWORKS`.
+    fn add_policy(&mut self, desired: &mut Contents, tables: &Tables) -> EgressNetworks {
+        let actual = Actual {
+            endpoints: &self.maps.contents.endpoints.actual,
+            workloads: &self.maps.contents.workloads.actual,
+            rules: &self.maps.contents.rules.actual,
+            egress_networks: &self.maps.egress_networks.actual,
+        };
+        let egress_networks = crate::core::policy::add(desired, &tables.policy, &actual);
+        self.is_policy_dirty |= desired.workloads != *actual.workloads
+            || desired.rules != *actual.rules
+            || egress_networks != *actual.egress_networks;
+        egress_networks
+    }
+
+    /// Removes the rules that no longer apply, and then has open connections evaluated again.
+    fn prune_policy(
+        &mut self,
+        desired: &Contents,
+        egress_networks: &EgressNetworks,
+    ) -> Result<usize, DatapathError> {
+        let removed = self.maps.contents.rules.prune(&desired.rules)?;
+        self.maps.egress_networks.prune(egress_networks)?;
+        if self.is_policy_dirty {
+            self.maps.advance_policy_generation()?;
+            self.is_policy_dirty = false;
+        }
+        Ok(removed)
     }
 
     fn add(&mut self, desired: &Contents) -> Result<usize, DatapathError> {

@@ -7,6 +7,7 @@ pub mod bpffs;
 pub mod cgroup;
 mod clsact;
 pub mod device;
+pub mod egress_networks;
 pub mod flows;
 pub mod kernel;
 mod link_update;

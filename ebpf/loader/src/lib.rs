@@ -10,10 +10,12 @@ mod io;
 mod tables;
 
 pub use self::core::local_access::placeholders;
+pub use self::core::policy::is_public;
 pub use self::core::table_sizes::{BYTES_PER_FLOW, max_flows};
 pub use crate::core::rows;
 pub use datapath::{
-    Build, Datapath, DatapathError, FlowRoutes, FlowSample, FlowTables, ForeignPackets, Liveness, Watch,
+    Build, Datapath, DatapathError, FlowRoutes, FlowSample, FlowTables, ForeignPackets, Liveness,
+    ResolvedAddresses, Watch,
 };
 pub use io::attach_point::Hook;
 pub use io::cgroup::has_root as has_cgroup_root;
@@ -22,6 +24,7 @@ pub use io::program_loader::{Program, check_programs};
 pub use io::test_run::{TestOutcome, TestPacket, Verdict};
 pub use skep_ebpf_common::{
     DropReason, ECHO_PAYLOAD, ETHERTYPE_TEST, FOREIGN_LENGTH, FOREIGN_MAGIC, GATEWAY_MAC, GUARD_MARK,
-    MAX_ROUTED_NETWORKS, PLACEHOLDERS, PLACEHOLDERS_PREFIX, TUNNEL_ADDRESSES, published,
+    MAX_PORT_RANGES, MAX_ROUTED_NETWORKS, PLACEHOLDERS, PLACEHOLDERS_PREFIX, PortRange, REPLY_ONLY_MARK,
+    RuleKey, TUNNEL_ADDRESSES, ViolationKey, Workload, published,
 };
 pub use tables::*;

@@ -5,13 +5,14 @@
 //! [`crate::Datapath::sync`] makes the kernel's maps equal to a [`Tables`] value. The order inside the
 //! vectors does not change the result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
+use skep_ebpf_common::{PortRange, RuleKey, Workload};
 
 /// The settings that are fixed for the lifetime of a node's data plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,6 +75,36 @@ pub struct Tables {
     pub metrics_port: Option<u16>,
     pub gwbridge: Option<GwbridgeEntry>,
     pub routers: Vec<RouterEntry>,
+    pub policy: Policy,
+}
+
+/// The ports that a rule allows. There are at most [`skep_ebpf_common::MAX_PORT_RANGES`] ranges, unless one is
+/// [`PortRange::ALL`].
+pub type PortSet = BTreeSet<PortRange>;
+
+/// Network policy. Services, stacks and DNS patterns appear as identities: see `ebpf/common/src/policy.rs`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// The owners of endpoints, by VNI and address. If any endpoint of a network has rules, all its endpoints
+    /// must be listed.
+    pub workloads: BTreeMap<(u32, IpAddr), Workload>,
+    /// The endpoints whose owner is unknown, because its service was removed. They keep their previous entry.
+    pub unknown: BTreeSet<(u32, IpAddr)>,
+    pub rules: BTreeMap<RuleKey, PortSet>,
+    /// The networks in egress rules, by the identity of the service.
+    pub egress_networks: BTreeMap<(u64, IpNet), PortSet>,
+    pub restricted_ports: Vec<RestrictedPort>,
+}
+
+/// A published port with an allow list. It is closed to [`Workload::CONFINED`] containers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestrictedPort {
+    pub protocol: Protocol,
+    pub port: u16,
+    /// See [`PublishedEntry::floating_ip`].
+    pub floating_ip: Option<IpAddr>,
+    /// Whether the port is closed to all other containers, too.
+    pub is_protected: bool,
 }
 
 /// The bridge on which the host receives the packets of its containers, usually `docker_gwbridge`.

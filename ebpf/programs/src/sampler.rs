@@ -1,6 +1,6 @@
 //! Decides which packets the programs report while `skep flows` runs. At low rates, all packets are reported.
-//! At higher rates, only a sample is reported, and each reported packet stands for many. Dropped packets have
-//! a separate budget.
+//! At higher rates, only a sample is reported, and each reported packet stands for many. Rare packets, such
+//! as drops and the first packets of connections, have a separate budget.
 
 /// The number of packets at the start of each sampling window that are all reported.
 const BURST: u32 = 64;
@@ -12,8 +12,8 @@ const SAMPLE_RATE: u32 = 251;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Sampler {
-    forwarded: Count,
-    dropped: Count,
+    common: Count,
+    rare: Count,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -31,12 +31,8 @@ impl Sampler {
     /// `window` each time it reads the samples. The programs therefore need no clock, and the buffer always
     /// has room for the next burst.
     #[inline(always)]
-    pub fn weight(&mut self, window: u32, is_dropped: bool) -> u32 {
-        let count = if is_dropped {
-            &mut self.dropped
-        } else {
-            &mut self.forwarded
-        };
+    pub fn weight(&mut self, window: u32, is_rare: bool) -> u32 {
+        let count = if is_rare { &mut self.rare } else { &mut self.common };
         if count.window != window {
             count.window = window;
             count.reported = 0;

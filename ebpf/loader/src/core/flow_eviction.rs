@@ -18,7 +18,7 @@
 use std::cmp::Reverse;
 
 use skep_ebpf_common::state::TCP;
-use skep_ebpf_common::{Address, FLOW_VIP, FlowKey};
+use skep_ebpf_common::{Address, FLOW_MESH, FlowKey};
 
 const STALE_AFTER_S: u32 = 900;
 /// The number of flows that every client may keep. Clients with up to this many flows rank equally for
@@ -30,6 +30,8 @@ const MIN_CLIENT_QUOTA: usize = 16;
 pub struct Candidate {
     pub key: FlowKey,
     pub idle_s: u32,
+    /// Whether the key's `server` has opened the flow.
+    pub is_reversed: bool,
 }
 
 /// Whether eviction is needed. The threshold is below the limit, because flows end all the time, so even an
@@ -40,7 +42,7 @@ pub fn is_full(flows: usize, limit: usize) -> bool {
 
 /// Selects flows to evict. The goal is space for the `waiting` flows, plus a sixteenth of the table.
 pub fn select_victims(candidates: Vec<Candidate>, waiting: &[FlowKey], limit: usize) -> Vec<Candidate> {
-    let is_inside = |key: &FlowKey| key.kind == FLOW_VIP;
+    let is_inside = |key: &FlowKey| key.kind != FLOW_MESH;
     let shortfall = (candidates.len() + waiting.len() + limit / 16).saturating_sub(limit);
     let free = limit.saturating_sub(candidates.len());
     let waiting_inside = waiting.iter().filter(|key| is_inside(key)).count();
@@ -55,9 +57,13 @@ pub fn select_victims(candidates: Vec<Candidate>, waiting: &[FlowKey], limit: us
 
 /// Identifies a client: a container, an IPv4 address, or an IPv6 site (/48, RFC 6177). A site counts once,
 /// because it can use any number of addresses.
-fn client(key: &FlowKey) -> (u32, Address) {
-    if key.kind == FLOW_VIP {
-        return (key.network, key.client);
+fn client(flow: &Candidate) -> (u32, Address) {
+    let key = &flow.key;
+    if key.kind != FLOW_MESH {
+        return (
+            key.network,
+            if flow.is_reversed { key.server } else { key.client },
+        );
     }
     if key.client.to_v4().is_some() {
         return (0, key.client);
@@ -71,10 +77,10 @@ fn rank_victims(mut flows: Vec<Candidate>, count: usize, limit: usize) -> Vec<Ca
     if count == 0 {
         return Vec::new();
     }
-    let is_forgeable = |flow: &Candidate| flow.key.kind != FLOW_VIP && flow.key.protocol != TCP;
+    let is_forgeable = |flow: &Candidate| flow.key.kind == FLOW_MESH && flow.key.protocol != TCP;
     // Count a client's forgeable UDP flows separately, so that spoofed datagrams cannot get its connections
     // evicted.
-    let owner = |flow: &Candidate| (is_forgeable(flow), client(&flow.key));
+    let owner = |flow: &Candidate| (is_forgeable(flow), client(flow));
     flows.sort_unstable_by_key(|flow| (owner(flow), flow.idle_s));
     let owners = flows.chunk_by(|first, other| owner(first) == owner(other));
     let mut ranked: Vec<_> = owners

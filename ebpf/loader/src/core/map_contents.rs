@@ -10,7 +10,8 @@ use skep_ebpf_common::{
     Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_SERVING,
     ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, KEY_V6, NETWORK_ENCRYPTED,
     NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue, OWN_DEDICATED, OWN_INGRESS,
-    OWN_MULTIHOMED, OwnAddressValue, RouterValue, SourceKey, SourceValue, UNREACHABLE_NODE, UplinkValue,
+    OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, RouterValue, RuleKey, SourceKey, SourceValue,
+    UNREACHABLE_NODE, UplinkValue, Workload,
 };
 
 use crate::core::uplinks::uplinks;
@@ -24,6 +25,9 @@ macro_rules! content_maps {
             nodes "NODES" u32 NodeValue;
             peers "PEERS" Address u32;
             networks "NETWORKS" u32 NetworkValue;
+            rules "RULES" RuleKey Ports;
+            workloads "WORKLOADS" EndpointKey Workload;
+            restricted_ports "RESTRICTED_PORTS" PublishedKey u32;
             backends "BACKENDS" BackendKey BackendValue;
             endpoints "ENDPOINTS" EndpointKey EndpointValue;
             sources "SOURCES" SourceKey SourceValue;
@@ -109,7 +113,7 @@ fn host_aliases(tables: &Tables, networks: &BTreeMap<u32, NetworkValue>) -> BTre
             bridge_address_be: network_order(bridge.address.addr()),
             bridge_ifindex: bridge.ifindex,
             bridge_mac: bridge.mac,
-            pad: 0,
+            has_egress_rules: 0,
         })
     });
     values
@@ -286,6 +290,7 @@ fn add_endpoint(
             SourceValue {
                 network: entry.vni,
                 vip,
+                policy: 0,
             },
         );
     }
@@ -345,6 +350,7 @@ fn add_interface(
         ingress_network,
         mac_tail,
         ingress,
+        policy: 0,
     };
     contents.interfaces.insert(local.ifindex | key_bit, value);
 }

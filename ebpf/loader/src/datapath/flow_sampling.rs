@@ -38,6 +38,10 @@ pub struct FlowSample {
     pub dropped: Option<DropReason>,
     /// Whether the packets are TCP resets that mean "connection refused".
     pub refuses: bool,
+    /// Whether the packets open a TCP connection.
+    pub opens: bool,
+    /// The drop reason that a rule in audit mode would have caused.
+    pub audited: Option<DropReason>,
     pub packets: u64,
     pub bytes: u64,
 }
@@ -158,6 +162,8 @@ fn decode(sample: &Sample) -> FlowSample {
         protocol: sample.protocol,
         dropped: DropReason::from_number(u32::from(sample.dropped)),
         refuses: sample.refuses != 0,
+        opens: sample.opens != 0,
+        audited: DropReason::from_number(u32::from(sample.audited)),
         packets: sample.packets.into(),
         bytes: sample.bytes.into(),
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use skep_ebpf_common::state::{TCP, is_open, lifetime_s};
-use skep_ebpf_common::{FLOW_MESH, FLOW_VIP, FlowKey, FlowValue};
+use skep_ebpf_common::{FLOW_MESH, FLOW_REVERSED, FlowKey, FlowValue};
 
 use super::{Datapath, DatapathError};
 use crate::core::flow_eviction::{self, Candidate};
@@ -94,7 +94,7 @@ impl FlowTables {
             report.evicted = self.evict(&waiting, now_s)?;
             report.established = established.saturating_sub(report.evicted);
         }
-        waiting.sort_by_key(|key| key.kind != FLOW_VIP);
+        waiting.sort_by_key(|key| key.kind == FLOW_MESH);
         for key in &waiting {
             let moved = u64::from(self.half_open.table_for(key).promote(key, &self.established)?);
             report.established += moved;
@@ -108,7 +108,12 @@ impl FlowTables {
         let mut candidates = Vec::new();
         self.established.walk(|key, value| {
             let idle_s = now_s.saturating_sub(value.last_seen_s);
-            candidates.push(Candidate { key, idle_s });
+            let is_reversed = value.flags & FLOW_REVERSED != 0;
+            candidates.push(Candidate {
+                key,
+                idle_s,
+                is_reversed,
+            });
         })?;
         let mut evicted = 0;
         for flow in flow_eviction::select_victims(candidates, waiting, self.established.limit() as usize) {

@@ -13,6 +13,7 @@ use skep_ebpf_common::*;
 
 use crate::core::map_contents::{Contents, content_maps};
 use crate::io::allow_lists::AllowedSets;
+use crate::io::egress_networks::EgressTable;
 use crate::io::table::{MapsError, Table, open, remove};
 
 /// Names of the pinned maps that user space reads or writes, with the sizes of their keys and values.
@@ -25,6 +26,10 @@ const SIZES: &[(&str, usize, usize)] = &[
     size::<u32, DialedValue>("DIALED"),
     size::<PublishedKey, PublishedValue>("PUBLISHED"),
     size::<Key<AllowedKey>, u32>("ALLOWED"),
+    size::<Key<EgressKey>, Ports>("EGRESS_NETWORKS"),
+    size::<EgressKey, ResolvedValue>("RESOLVED"),
+    size::<ViolationKey, u64>("VIOLATIONS"),
+    size::<u32, u32>("POLICY_GENERATION"),
     size::<u32, Row>("ROWS"),
     size::<u32, TaskValue>("TASKS"),
     size::<FlowKey, FlowValue>("FLOWS"),
@@ -66,7 +71,7 @@ pub fn check(pins: &Path) -> Result<(), MapsError> {
 /// Reuses some maps of an older layout, because open connections depend on them. A map is reused only if its
 /// key and value sizes are unchanged.
 pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
-    const SHARED: [&str; 2] = ["DIALED", "ROUTES"];
+    const SHARED: [&str; 4] = ["DIALED", "ROUTES", "RESOLVED", "POLICY_GENERATION"];
     for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {
         let target = pins.join(name);
         for path in older
@@ -130,6 +135,8 @@ pub struct Maps {
     pub local_addresses: Table<Address, LocalAddressValue>,
     pub published: Table<PublishedKey, PublishedValue>,
     pub allowed: AllowedSets,
+    pub egress_networks: EgressTable,
+    policy_generation: Array<MapData, u32>,
     gate: Array<MapData, u32>,
     own_ports: Array<MapData, u32>,
     rows: Array<MapData, Row>,
@@ -148,6 +155,8 @@ impl Maps {
             local_addresses: Table::open(object, "LOCAL_ADDRESSES")?,
             published: Table::open(object, "PUBLISHED")?,
             allowed: AllowedSets::open(object)?,
+            egress_networks: EgressTable::open(object)?,
+            policy_generation: open(object, "POLICY_GENERATION")?,
             gate: open(object, "GATE")?,
             own_ports: open(object, "OWN_PORTS")?,
             rows: open(object, "ROWS")?,
@@ -181,6 +190,14 @@ impl Maps {
     pub fn set_metrics_port(&mut self, port: Option<u16>) -> Result<(), MapsError> {
         let port_be = u32::from(port.unwrap_or(0).to_be());
         set(&mut self.metrics_port, "METRICS_PORT", 0, &[port_be])
+    }
+
+    /// Makes the programs evaluate network policy again for all open connections.
+    pub fn advance_policy_generation(&mut self) -> Result<(), MapsError> {
+        let map = "POLICY_GENERATION";
+        let generation = self.policy_generation.get(&0, 0);
+        let generation = generation.map_err(|source| MapsError::Read { map, source })?;
+        set(&mut self.policy_generation, map, 0, &[generation.wrapping_add(1)])
     }
 
     pub fn write_rows(&mut self, base: u32, rows: &[Row]) -> Result<(), MapsError> {

@@ -25,6 +25,7 @@ mod netns;
 mod overlay_traffic;
 mod packets;
 mod path_mtu;
+mod policy;
 mod port_forwarding;
 mod program_reuse;
 mod reference;

@@ -86,6 +86,8 @@ fn flow_sample(source: &str, destination: &str, network: u32) -> FlowSample {
         protocol: 6,
         dropped: None,
         refuses: false,
+        opens: false,
+        audited: None,
         packets: 1,
         bytes: 60,
     }

@@ -19,6 +19,7 @@ fn v4(number: u32) -> IpAddr {
 /// One TCP flow from outside for each number, which is also its port.
 fn flows(numbers: Range<u32>, client: impl Fn(u32) -> IpAddr, idle_s: impl Fn(u32) -> u32) -> Vec<Candidate> {
     let flow = |number| Candidate {
+        is_reversed: false,
         key: FlowKey {
             protocol: TCP,
             kind: FLOW_MESH,

@@ -4,8 +4,8 @@
 //! resolver and to containers on other nodes.
 
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS,
-    NetworkValue, SourceKey,
+    Address, DropReason, ENDPOINT_POLICY, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
+    NETWORK_SUBNETS, NetworkValue, POLICY_OVERLAY, SourceKey,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, TCP, UDP};
 use skep_ebpf_programs::parse;
@@ -21,7 +21,7 @@ use crate::scratch::{RETURN_PEER, Scratch};
 use crate::send::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, TOO_BIG, UNDECIDED, drop, refuse};
-use crate::{arp, flows, gwbridge, mesh, routed, send, vip};
+use crate::{arp, flows, gwbridge, mesh, policy, routed, send, vip};
 
 const DNS_PORT: u16 = 53;
 const FOREIGN_SOURCE: Code = drop(DropReason::SpoofedAddress);
@@ -60,6 +60,7 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     scratch.ingress_be = A::of(&interface.ingress);
     scratch.ingress_network = interface.ingress_network;
     scratch.return_path = RETURN_PEER;
+    scratch.policy.audited = 0;
     let Some(ethernet) = parse::ethernet(skb) else {
         return drop(DropReason::Malformed);
     };
@@ -87,6 +88,7 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let is_primary_source = source_be == A::of(&interface.address);
     if is_primary_source {
         scratch.source_vip_be = A::of(&interface.vip);
+        scratch.policy.flags = interface.policy;
         enter(scratch, &interface.network_config);
     } else if !find_source(scratch) {
         return FOREIGN_SOURCE;
@@ -105,7 +107,7 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
 /// the address belongs to the node and would otherwise expose all its ports. Other traffic must use the
 /// node's real addresses, where the firewall and `is_for_control` apply.
 #[inline(always)]
-fn to_resolver<A: Family>(skb: &mut Skb, scratch: &Scratch<A>) -> Code {
+fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let headers = &scratch.headers;
     let port_be = headers.tuple.destination_port_be;
     let is_dns = port_be == DNS_PORT.to_be();
@@ -124,6 +126,13 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &Scratch<A>) -> Code {
     if !is_open || headers.tuple.destination_be != headers.destination_be {
         return refuse(DropReason::NotForResolver);
     }
+    // The DNS server applies egress rules to names itself.
+    if !is_dns && scratch.policy.flags != 0 {
+        let code = policy::leaving(skb, scratch);
+        if code != UNDECIDED {
+            return code;
+        }
+    }
     skb.set_for_this_host();
     PASS
 }
@@ -141,6 +150,7 @@ fn find_source<A: Family>(scratch: &mut Scratch<A>) -> bool {
     };
     scratch.network = source.network;
     scratch.source_vip_be = A::of(&source.vip);
+    scratch.policy.flags = source.policy;
     let Some(network) = (unsafe { NETWORKS.get(source.network | A::KEY_BIT) }) else {
         return false;
     };
@@ -209,6 +219,12 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if A::KEY_BIT != 0 && (ifindex == 0 || destination_be == scratch.gateway_be) {
         return refuse(DropReason::NoWayOut);
     }
+    if scratch.policy.flags != 0 {
+        let code = policy::leaving(skb, scratch);
+        if code != UNDECIDED {
+            return code;
+        }
+    }
     skb.set_for_this_host();
     if ifindex == 0 || destination_be == scratch.gateway_be {
         return gwbridge::to_host(skb, scratch);
@@ -257,6 +273,12 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let ifindex = endpoint.ifindex;
     let node = endpoint.node;
     let mac = destination_be.mac(endpoint.mac_tail);
+    if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.policy.flags & POLICY_OVERLAY != 0 {
+        let code = policy::between(scratch, policy::local_ends(ifindex), false);
+        if code != UNDECIDED {
+            return code;
+        }
+    }
     if ifindex == 0 {
         return to_remote(skb, scratch, destination_be, node);
     }

@@ -248,8 +248,8 @@ pub fn touch_reverse<A: Family>(scratch: &Scratch<A>, found: Found) {
 /// that the verifier can merge its branches on return.
 #[inline(never)]
 fn handle_client_packet<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
-    // The client of a virtual IP is a local container, which cannot spoof its address.
-    let is_trusted = scratch.key.kind == FLOW_VIP;
+    // Only outside clients can spoof their address.
+    let is_trusted = scratch.key.kind != FLOW_MESH;
     let finishes =
         scratch.headers.protocol == TCP && from_client(flow, &scratch.headers.segment(), is_trusted);
     if finishes && flow.origin == ORIGIN_UPLINK {

@@ -13,10 +13,11 @@ use crate::family::Family;
 use crate::global::global;
 use crate::headers::translate;
 use crate::maps::{HOST_ALIASES, LOCAL_ADDRESSES, OWN_ADDRESSES, control_port_be};
+use crate::policy;
 use crate::scratch::Scratch;
 use crate::send::{set_macs, to_local};
 use crate::skb::Skb;
-use crate::verdict::{Code, PASS, REDIRECTED, drop, refuse};
+use crate::verdict::{Code, PASS, REDIRECTED, UNDECIDED, drop, refuse};
 
 /// The ports of probes, metrics, WireGuard, volume transfers and volume leases.
 const AGENT_PORTS: RangeInclusive<u16> = 7946..=7949;
@@ -61,6 +62,12 @@ pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     };
     if entry.alias_be != destination_be || !is_host(entry, scratch.headers.source_be) {
         return drop(DropReason::OtherNetwork);
+    }
+    if entry.has_egress_rules != 0 {
+        let code = policy::from_host(scratch, entry);
+        if code != UNDECIDED {
+            return code;
+        }
     }
     scratch.to = scratch.headers.tuple;
     scratch.to.destination_be = entry.address_be;

@@ -59,6 +59,25 @@ pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> =
 #[map]
 pub static ALLOWED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
 #[map]
+pub static WORKLOADS: HashMap<EndpointKey, Workload> = HashMap::pinned(131_072, BPF_F_NO_PREALLOC);
+/// The capacity is four times the managers' limit (`control/orchestrator/src/network/policy.rs`). A rule has up
+/// to two entries, and new entries are written before the old ones are removed.
+#[map]
+pub static RULES: HashMap<RuleKey, Ports> = HashMap::pinned(65_536, BPF_F_NO_PREALLOC);
+#[map]
+pub static EGRESS_NETWORKS: LpmTrie<EgressKey, Ports> = LpmTrie::pinned(65_536, 0);
+/// The addresses that DNS names in egress rules have resolved to. The node's DNS server writes this map.
+#[map]
+pub static RESOLVED: HashMap<EgressKey, ResolvedValue> = HashMap::pinned(65_536, BPF_F_NO_PREALLOC);
+/// The published ports with an allow list, and the `POLICY_` bits of the containers that must not use them.
+#[map]
+pub static RESTRICTED_PORTS: HashMap<PublishedKey, u32> = HashMap::pinned(65_536, BPF_F_NO_PREALLOC);
+/// A counter that user space increments after each change of the policy. Flows are then evaluated again.
+#[map]
+pub static POLICY_GENERATION: Array<u32> = Array::pinned(1, 0);
+#[map]
+pub static VIOLATIONS: LruHashMap<ViolationKey, u64> = LruHashMap::pinned(2048, 0);
+#[map]
 pub static ROWS: Array<Row> = Array::pinned(MAX_ROWS, 0);
 #[map]
 pub static TASKS: Array<TaskValue> = Array::pinned(MAX_TASKS, 0);

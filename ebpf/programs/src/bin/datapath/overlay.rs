@@ -6,9 +6,9 @@
 use aya_ebpf::bindings::{BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_ENCRYPTED, ETHERTYPE_ROUTES, ETHERTYPE_TEST, FLOW_INGRESS, MESH_DEDICATED,
-    MESH_FORWARD, MESH_INGRESS, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader, NETWORK_ENCRYPTED,
-    ORIGIN_HOST, ORIGIN_UPLINK, is_tunnel_address,
+    Address, DropReason, ENDPOINT_ENCRYPTED, ENDPOINT_POLICY, ETHERTYPE_ROUTES, ETHERTYPE_TEST, FLOW_INGRESS,
+    MESH_DEDICATED, MESH_FORWARD, MESH_INGRESS, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader,
+    NETWORK_ENCRYPTED, ORIGIN_HOST, ORIGIN_UPLINK, is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
 use skep_ebpf_programs::mesh::{Action, MAX_HOPS, State};
@@ -21,8 +21,8 @@ use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, node
 use crate::scratch::{RETURN_MESH, Scratch};
 use crate::send::{endpoint_key, is_mesh_encrypted, to_local};
 use crate::skb::Skb;
-use crate::verdict::{Code, PASS, drop, refuse};
-use crate::{fast_path, flow_routes, flows, mesh, routed, vip};
+use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
+use crate::{fast_path, flow_routes, flows, mesh, policy, routed, vip};
 
 #[inline(always)]
 pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
@@ -132,12 +132,20 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
     if ifindex == 0 {
         return drop(DropReason::NotLocal);
     }
-    match unsafe { ENDPOINTS.get(endpoint_key(scratch.network, source_be)) } {
-        Some(source) if source.node == peer => scratch.source_vip_be = A::of(&source.vip),
-        _ => return drop(DropReason::PeerSpoofed),
-    }
+    let source = unsafe { ENDPOINTS.get(endpoint_key(scratch.network, source_be)) };
+    let Some(source) = source.filter(|source| source.node == peer) else {
+        return drop(DropReason::PeerSpoofed);
+    };
+    scratch.source_vip_be = A::of(&source.vip);
+    let has_policy = (source.flags | destination.flags) & ENDPOINT_POLICY != 0;
     if !flows::fragment_ports(scratch) {
         return drop(DropReason::FragmentUnknown);
+    }
+    if has_policy {
+        let code = policy::between(scratch, policy::RECEIVER, false);
+        if code != UNDECIDED {
+            return code;
+        }
     }
     if !scratch.source_vip_be.is_none() && vip::reverse(scratch) && translate(skb, scratch) != 0 {
         return drop(DropReason::RewriteFailed);

@@ -5,7 +5,8 @@
 //! packets only from containers that have a route through it, and cannot attract traffic by its label alone.
 
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, EndpointValue, GATEWAY_MAC,
+    Address, DropReason, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_POLICY, EndpointValue, GATEWAY_MAC,
+    POLICY_OVERLAY,
 };
 use skep_ebpf_programs::parse;
 use skep_ebpf_programs::validate::invalid_reason;
@@ -13,10 +14,11 @@ use skep_ebpf_programs::validate::invalid_reason;
 use crate::family::Family;
 use crate::global::global;
 use crate::maps::{ENDPOINTS, INTERFACES, ROUTERS};
-use crate::scratch::Scratch;
+use crate::scratch::{Path, Scratch};
 use crate::send::{endpoint_key, is_too_big, remote_of, set_macs, to_local, to_remote_node};
 use crate::skb::Skb;
-use crate::verdict::{Code, TOO_BIG, drop, refuse};
+use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
+use crate::{flows, policy};
 
 global! {
     /// Forwards a container's packet if its source or destination is in a routed network. Returns `otherwise`
@@ -71,6 +73,13 @@ fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Code) -> 
     if let Some(reason) = invalid_reason(&scratch.headers) {
         return drop(reason);
     }
+    if hop.flags & ENDPOINT_POLICY != 0 || interface.policy & POLICY_OVERLAY != 0 {
+        scratch.network = interface.network;
+        let code = check_policy(scratch, sender_be, hop_be, policy::local_ends(hop.ifindex));
+        if code != UNDECIDED {
+            return code;
+        }
+    }
     if hop.ifindex != 0 {
         return to_local(skb, hop_be.mac(0), hop.ifindex);
     }
@@ -102,13 +111,38 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
     };
     let sender = unsafe { ENDPOINTS.get(endpoint_key(scratch.network, sender_be)) };
     let is_encrypted = hop.flags & ENDPOINT_ENCRYPTED != 0;
-    if sender.is_none_or(|sender| sender.node != peer)
-        || hop.ifindex == 0
-        || is_encrypted != (scratch.encrypted != 0)
-    {
+    let Some(sender) = sender.filter(|sender| sender.node == peer) else {
+        return otherwise;
+    };
+    if hop.ifindex == 0 || is_encrypted != (scratch.encrypted != 0) {
         return otherwise;
     }
+    if (sender.flags | hop.flags) & ENDPOINT_POLICY != 0 {
+        let code = check_policy(scratch, sender_be, hop_be, policy::RECEIVER);
+        if code != UNDECIDED {
+            return code;
+        }
+    }
     to_local(skb, hop_be.mac(0), hop.ifindex)
+}
+
+/// Applies network policy. The clients behind a router have the router's identity.
+#[inline(always)]
+fn check_policy<A: Family>(scratch: &mut Scratch<A>, sender_be: A, hop_be: A, local: u32) -> Code {
+    // Only IPv4 is routed. This keeps the unused IPv6 variant within the stack limit.
+    if A::KEY_BIT != 0 {
+        return drop(DropReason::UnsupportedProtocol);
+    }
+    if !flows::fragment_ports(scratch) {
+        return drop(DropReason::FragmentUnknown);
+    }
+    scratch.policy.path = Path {
+        source_be: scratch.headers.tuple.source_be,
+        destination_be: scratch.headers.destination_be,
+        sender_be,
+        receiver_be: hop_be,
+    };
+    policy::check(scratch, local)
 }
 
 /// Returns the endpoint of the next hop, `hop_be`. Requires that the sender owns the packet's source address,

@@ -2,8 +2,11 @@
 //! program's stack.
 
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
+use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::ranking::Ranking;
-use skep_ebpf_common::{Announcement, FlowKey, FlowValue, FragmentKey, PublishedValue, Row};
+use skep_ebpf_common::{
+    Announcement, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, Row, RuleKey, Workload,
+};
 use skep_ebpf_programs::headers::{Headers, Tuple};
 use skep_ebpf_programs::mesh::State;
 use skep_ebpf_programs::mesh::search::Budget;
@@ -83,6 +86,42 @@ pub struct Scratch<A> {
     /// The packet sampler's state (`watch.rs`). It is kept here because a separate map would cost a helper
     /// call on older kernels.
     pub sampler: Sampler,
+    pub policy: PolicyScratch<A>,
+}
+
+/// The ends of a packet, for network policy. Virtual IPs are already replaced by the task's address.
+#[repr(C)]
+pub struct Path<A> {
+    pub source_be: A,
+    pub destination_be: A,
+    /// The endpoints that send and receive the packet, or zero for an end outside the network. They differ
+    /// from the source and the destination if a container acts as a router.
+    pub sender_be: A,
+    pub receiver_be: A,
+}
+
+/// The scratch data of `policy.rs` and `rules.rs`.
+#[repr(C)]
+pub struct PolicyScratch<A> {
+    pub client: Workload,
+    pub server: Workload,
+    pub rule: RuleKey,
+    /// The identity of the DNS pattern that allows the connection, or 0.
+    pub pattern: u64,
+    /// The client's service and the address that it has called, as the key of `RESOLVED` and of
+    /// `EGRESS_NETWORKS`.
+    pub destination: EgressKey,
+    pub prefix: Key<EgressKey>,
+    pub path: Path<A>,
+    /// The `POLICY_` bits of the sending container's address.
+    pub flags: u32,
+    pub generation: u32,
+    /// The packet's direction relative to `Scratch::key`: 0 or `FLOW_REVERSED`.
+    pub direction: u32,
+    /// 1 if the packet must get `REPLY_ONLY_MARK`.
+    pub is_reply_only: u32,
+    /// The drop reason that a rule in audit mode would have caused, or 0. `watch.rs` reports it.
+    pub audited: u32,
 }
 
 /// Sets `now_s`. Only code that handles flows calls this, so other packets avoid the cost.

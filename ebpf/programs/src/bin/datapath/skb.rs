@@ -96,6 +96,11 @@ impl Skb {
     }
 
     #[inline(always)]
+    pub fn set_mark(&mut self, mark: u32) {
+        unsafe { (*self.0).mark = mark };
+    }
+
+    #[inline(always)]
     pub fn is_for_another_host(&self) -> bool {
         unsafe { (*self.0).pkt_type == 3 }
     }

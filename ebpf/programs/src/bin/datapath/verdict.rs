@@ -52,6 +52,12 @@ pub const fn refuse(reason: DropReason) -> Code {
     REFUSE | reason as u32
 }
 
+/// Like [`drop`] or [`refuse`], for a reason that is given as its number.
+#[inline(always)]
+pub const fn drop_or_refuse(reason: u32, is_refused: bool) -> Code {
+    (if is_refused { REFUSE } else { DROP }) | (reason & REASON)
+}
+
 /// The verdict that drops the packet and answers with an ICMP "packet too big" error. The error has the
 /// source `scratch.icmp_source_be` and reports `scratch.mtu`. It is sent at the end of the program.
 pub const TOO_BIG: Code = 0x800 | DropReason::TooBig as u32;

@@ -5,26 +5,41 @@
 use skep_ebpf_common::hash::{flow_hash, scale};
 use skep_ebpf_common::state::is_closed;
 use skep_ebpf_common::{
-    Address, BackendKey, DropReason, ENDPOINT_SERVING, EndpointValue, FLOW_VIP, MARK_GONE, MARK_SILENT, RST,
+    Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_VIP, MARK_GONE,
+    MARK_SILENT, POLICY_OVERLAY, RST,
 };
 use skep_ebpf_programs::headers::{FORM_WHOLE, TCP, Tuple, UDP};
 
 use crate::family::Family;
+use crate::global::global;
 use crate::headers::translate;
 use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked, mark};
 use crate::scratch::{Scratch, read_clock};
 use crate::send::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::skb::Skb;
-use crate::verdict::{Code, TOO_BIG, drop, refuse};
-use crate::{flows, reply};
+use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
+use crate::{flows, policy, reply};
 
 /// How many backends are tried before the client is refused. Retries are needed only while a node or its
 /// agent is down.
 const MAX_ATTEMPTS: u32 = 8;
 
 /// Handles a container's packet to a VIP of its network. `backends` is the VIP's number of backends.
-#[inline(never)]
+#[inline(always)]
 pub fn forward<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Code {
+    match select_task(skb, scratch, backends) {
+        UNDECIDED => deliver_translated(skb, scratch),
+        code => code,
+    }
+}
+
+global! {
+    /// Sets `scratch.to` and returns [`UNDECIDED`], unless the packet gets a response or is dropped.
+    fn select_task(skb, scratch, backends) = find_or_create_flow
+}
+
+#[inline(always)]
+fn find_or_create_flow<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32) -> Code {
     read_clock(scratch);
     let headers = &scratch.headers;
     if headers.protocol == A::ICMP && headers.form == FORM_WHOLE && headers.icmp_type == A::ECHO_REQUEST {
@@ -34,7 +49,7 @@ pub fn forward<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32
         return drop(DropReason::UnsupportedProtocol);
     }
     if scratch.source_vip_be == headers.destination_be && hairpin_reply(scratch) {
-        return deliver_translated(skb, scratch);
+        return UNDECIDED;
     }
     let tuple = scratch.headers.tuple;
     flows::set_vip_key(
@@ -74,7 +89,7 @@ pub fn forward<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backends: u32
             }
         },
     }
-    deliver_translated(skb, scratch)
+    UNDECIDED
 }
 
 /// Sets the task as the destination. If a task calls itself through its VIP, the VIP becomes the source.
@@ -221,7 +236,7 @@ fn end<A: Family>(scratch: &mut Scratch<A>) {
 }
 
 /// Rewrites the packet to `scratch.to`, and sends it.
-#[inline(always)]
+#[inline(never)]
 fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     let task_be = scratch.to.destination_be;
     let Some(endpoint) = endpoint(scratch, task_be) else {
@@ -233,6 +248,12 @@ fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Cod
     if ifindex == 0 && is_gone(node) {
         end(scratch);
         return refuse(DropReason::DeadNode);
+    }
+    if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.policy.flags & POLICY_OVERLAY != 0 {
+        let code = policy::between(scratch, policy::local_ends(ifindex), true);
+        if code != UNDECIDED {
+            return code;
+        }
     }
     let remote = if ifindex == 0 { remote_of(scratch, node) } else { 0 };
     if ifindex == 0 && remote == 0 {

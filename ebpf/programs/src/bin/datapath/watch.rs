@@ -9,6 +9,7 @@ use aya_ebpf::bindings::{BPF_RB_NO_WAKEUP, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{Address, Sample, VERDICT_DROP, VERDICT_REDIRECT};
+use skep_ebpf_programs::headers::TCP;
 
 use crate::family::Family;
 use crate::maps::{PIECE, SAMPLES, WATCH};
@@ -39,7 +40,9 @@ fn run<A: Family>(context: &TcContext) -> i32 {
     let is_dropped = skb.cb(0) == VERDICT_DROP;
     if let Some(scratch) = A::scratch() {
         if is_dropped || is_ours(scratch) {
-            let weight = scratch.sampler.weight(window(), is_dropped);
+            // Rare packets have their own budget, so that bulk traffic does not hide them.
+            let is_rare = is_dropped || audited(scratch) != 0 || opens_connection(scratch);
+            let weight = scratch.sampler.weight(window(), is_rare);
             if weight != 0 {
                 emit_sample(&skb, scratch, weight, is_dropped);
             }
@@ -68,6 +71,21 @@ fn is_ours<A: Family>(scratch: &Scratch<A>) -> bool {
     scratch.return_path == RETURN_PEER || (scratch.return_path != 0 && !scratch.to.destination_be.is_none())
 }
 
+/// The drop reason that a rule in audit mode would have caused, or 0. Only packets from containers have one.
+#[inline(always)]
+fn audited<A: Family>(scratch: &Scratch<A>) -> u8 {
+    if scratch.return_path == RETURN_PEER {
+        scratch.policy.audited as u8
+    } else {
+        0
+    }
+}
+
+#[inline(always)]
+fn opens_connection<A: Family>(scratch: &Scratch<A>) -> bool {
+    scratch.headers.l4 != 0 && scratch.headers.protocol == TCP && scratch.headers.opens()
+}
+
 /// The current sampling window. User space advances it.
 #[inline(always)]
 fn window() -> u32 {
@@ -82,6 +100,8 @@ fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropp
         ifindex: skb.ifindex(),
         packets: weight * skb.segments().max(1),
         dropped: if is_dropped { skb.cb(1) as u8 } else { 0 },
+        opens: u8::from(opens_connection(scratch)),
+        audited: audited(scratch),
         ..Sample::default()
     };
     if headers.l4 != 0 {

@@ -1,0 +1,226 @@
+//! The layout of the maps for network policy. `ebpf/programs/src/bin/datapath/policy.rs` enforces the policy,
+//! and `agent/network/src/core/policy.rs` compiles it from labels.
+//!
+//! Rules name services and stacks by a 64-bit hash, the *identity*. A new task therefore changes no rule, and
+//! nobody has to allocate numbers.
+
+use crate::Address;
+use crate::state::TCP;
+
+const UDP: u8 = 17;
+
+/// A bit of `InterfaceValue::policy` and `SourceValue::policy`: the endpoint is [`crate::ENDPOINT_POLICY`].
+pub const POLICY_OVERLAY: u32 = 1;
+/// The endpoint has egress rules.
+pub const POLICY_EGRESS: u32 = 2;
+/// The endpoint is [`Workload::CONFINED`]. In `RESTRICTED_PORTS`: the port is closed to such endpoints.
+pub const POLICY_CONFINED: u32 = 4;
+/// Some published port is closed to all endpoints. In `RESTRICTED_PORTS`: this port is one of them.
+pub const POLICY_PROTECTED: u32 = 8;
+
+/// The packet mark of a reply that egress rules would forbid. The node's firewall drops the packet unless
+/// conntrack confirms that it is a reply. The data plane cannot decide this, because requests to host-mode
+/// ports bypass it.
+pub const REPLY_ONLY_MARK: u32 = 0x736b_0072;
+
+/// The value of `WORKLOADS`: who owns an endpoint, and which rules apply to it. The key is that of
+/// `ENDPOINTS`. On a network with policy, every container's endpoint has an entry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct Workload {
+    /// The identity of the service or plain container.
+    pub service: u64,
+    /// The identity of the stack. Equal to `service` outside of a stack.
+    pub stack: u64,
+    pub flags: u32,
+    pub pad: u32,
+}
+
+impl Workload {
+    /// Only the sources in `RULES` may connect to the endpoint.
+    pub const INGRESS_RULES: u32 = 1;
+    /// The endpoint may connect only to the listed destinations outside its networks. Set only on its node.
+    pub const EGRESS_RULES: u32 = 2;
+    /// Violations of the ingress and egress rules are only reported.
+    pub const AUDIT: u32 = 4;
+    /// Stacks cannot connect to each other on the endpoint's network.
+    pub const ISOLATED: u32 = 8;
+    /// Like `ISOLATED`, but violations are only reported.
+    pub const ISOLATED_AUDIT: u32 = 16;
+    /// The endpoint is exempt from isolation when it opens a connection.
+    pub const PROXY: u32 = 32;
+    /// The endpoint is Skep's gateway, which may connect to every endpoint.
+    pub const GATEWAY: u32 = 64;
+    /// The container has only an outside client's access to published ports and the gateway. Set only on its node.
+    pub const CONFINED: u32 = 128;
+    /// The container ran before its flows were tracked, so it may have connections without a flow.
+    pub const TRACKED_LATE: u32 = 256;
+    /// The flags that make the data plane check and track the endpoint's traffic.
+    pub const ANY_POLICY: u32 =
+        Self::INGRESS_RULES | Self::EGRESS_RULES | Self::ISOLATED | Self::ISOLATED_AUDIT | Self::CONFINED;
+
+    /// Whether any of the flags is set.
+    #[inline(always)]
+    pub const fn has(&self, flags: u32) -> bool {
+        self.flags & flags != 0
+    }
+}
+
+/// The key of `RULES`. The value is the allowed [`Ports`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C)]
+pub struct RuleKey {
+    /// The identity of the service that has the rule.
+    pub subject: u64,
+    /// For an ingress rule, the identity of a service or stack. For an egress rule, the identity of a DNS
+    /// pattern, or one of the constants. See also [`Self::HOST_PORTS`].
+    pub peer: u64,
+}
+
+impl RuleKey {
+    /// The peer that stands for all addresses for which [`is_public`] holds, except those of the swarm.
+    pub const INTERNET: u64 = 1;
+    /// The entry lists the container ports that are published in host mode. See [`REPLY_ONLY_MARK`].
+    pub const HOST_PORTS: u64 = 2;
+    /// The peer that stands for the gateway's addresses in overlay networks.
+    pub const GATEWAY: u64 = 3;
+}
+
+/// The max number of port ranges in one rule.
+pub const MAX_PORT_RANGES: usize = 16;
+
+/// An inclusive range of ports, in host order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C)]
+pub struct PortRange {
+    pub first: u16,
+    pub last: u16,
+    /// A combination of [`Self::TCP`], [`Self::UDP`] and [`Self::OTHER`]. 0 marks an unused range.
+    pub protocols: u16,
+}
+
+impl PortRange {
+    pub const TCP: u16 = 1;
+    pub const UDP: u16 = 2;
+    /// All protocols without ports, such as ICMP.
+    pub const OTHER: u16 = 4;
+    pub const ALL: Self = Self {
+        first: 0,
+        last: u16::MAX,
+        protocols: Self::TCP | Self::UDP | Self::OTHER,
+    };
+}
+
+/// A set of ports. The used ranges come first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct Ports {
+    pub ranges: [PortRange; MAX_PORT_RANGES],
+}
+
+impl Ports {
+    /// Whether the set has this port (host order) of the IP protocol.
+    #[inline(always)]
+    pub fn contains(&self, protocol: u8, port: u16) -> bool {
+        let bit = match protocol {
+            TCP => PortRange::TCP,
+            UDP => PortRange::UDP,
+            _ => PortRange::OTHER,
+        };
+        let mut ranges = self.ranges.iter();
+        ranges.any(|range| range.protocols & bit != 0 && range.first <= port && port <= range.last)
+    }
+}
+
+/// A destination of a service's egress traffic. It is the key of `EGRESS_NETWORKS` (a prefix) and of
+/// `RESOLVED` (an address).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C)]
+pub struct EgressKey {
+    /// The service's identity. For IPv6 it is inverted, so that `::/0` matches no IPv4-mapped address.
+    pub subject: u64,
+    pub address: Address,
+}
+
+impl EgressKey {
+    /// The length of the whole key, in bits.
+    pub const BITS: u32 = 8 * size_of::<Self>() as u32;
+
+    #[inline(always)]
+    pub const fn new(service: u64, address: Address) -> Self {
+        let subject = if address.to_v4().is_some() {
+            service
+        } else {
+            !service
+        };
+        Self { subject, address }
+    }
+}
+
+/// How long a resolved address stays usable after its last DNS response or connection, in seconds. Many
+/// programs cache addresses beyond their TTL (cilium/cilium#14320).
+pub const RESOLVED_LIFETIME_S: u32 = 3600;
+
+/// The value of `RESOLVED`: an address that the node's DNS server has returned to a service.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct ResolvedValue {
+    /// The identities of the DNS patterns that matched, newest first. Unused slots are 0. The ports are in
+    /// `RULES`, so a removed pattern stops working at once.
+    pub patterns: [u64; 4],
+    /// The time after which no new connection is allowed, in seconds of CLOCK_MONOTONIC.
+    pub expires_s: u32,
+    pub pad: u32,
+}
+
+/// The key of `VIOLATIONS`. The value is the number of packets that violated a rule.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C)]
+pub struct ViolationKey {
+    /// The identity of the service that opened the connection.
+    pub client: u64,
+    /// The identity of the service that was called, or 0 for a destination outside the network.
+    pub server: u64,
+    /// The number of the [`crate::DropReason`].
+    pub reason: u32,
+    /// 1 if the packets were forwarded, because the rule is in audit mode.
+    pub is_audited: u32,
+}
+
+/// IPv4 ranges that are not part of the internet (RFC 6890), as address and prefix length. The last entry is
+/// Azure's metadata service, which has a public address.
+const NOT_PUBLIC: [([u8; 4], u32); 11] = [
+    ([0, 0, 0, 0], 8),
+    ([10, 0, 0, 0], 8),
+    ([100, 64, 0, 0], 10),
+    ([127, 0, 0, 0], 8),
+    ([169, 254, 0, 0], 16),
+    ([172, 16, 0, 0], 12),
+    ([192, 0, 0, 0], 24),
+    ([192, 168, 0, 0], 16),
+    ([198, 18, 0, 0], 15),
+    ([224, 0, 0, 0], 3),
+    ([168, 63, 129, 16], 32),
+];
+/// The first word of NAT64's well-known prefix, 64:ff9b::/96 (RFC 6052).
+const NAT64_BE: u32 = 0x0064_ff9b_u32.to_be();
+
+/// Whether the address is on the internet. Private, shared, link-local and cloud metadata addresses are not.
+#[inline(always)]
+pub fn is_public(address: Address) -> bool {
+    let [first, second, third, last] = address.words_be;
+    let is_nat64 = first == NAT64_BE && second == 0 && third == 0;
+    if address.to_v4().is_none() && !is_nat64 {
+        // Global unicast is 2000::/3.
+        return u32::from_be(first) >> 29 == 1;
+    }
+    let v4 = u32::from_be(last);
+    let mut ranges = NOT_PUBLIC.iter();
+    !ranges.any(|&(network, length)| (v4 ^ u32::from_be_bytes(network)) >> (32 - length) == 0)
+}
+
+const _: () = assert!(size_of::<Workload>() == 24);
+const _: () = assert!(size_of::<Ports>() == 96);
+const _: () = assert!(size_of::<EgressKey>() == 24);
+const _: () = assert!(size_of::<ResolvedValue>() == 40);
+const _: () = assert!(size_of::<ViolationKey>() == 24);

@@ -1,0 +1,198 @@
+//! Adds network policy to the contents of the maps. Only networks on which some endpoint has rules get entries,
+//! so other networks pay nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use skep_ebpf_common::{
+    Address, ENDPOINT_POLICY, EgressKey, EndpointKey, EndpointValue, MAX_PORT_RANGES, POLICY_CONFINED,
+    POLICY_EGRESS, POLICY_OVERLAY, POLICY_PROTECTED, PortRange, Ports, PublishedKey, RuleKey, Workload,
+};
+
+use crate::core::map_contents::{Contents, address};
+use crate::tables::{Policy, PortSet};
+
+/// The entries of `EGRESS_NETWORKS`, by prefix length in bits and key.
+pub type EgressNetworks = BTreeMap<(u32, EgressKey), Ports>;
+
+/// The entries that are in the kernel now.
+pub struct Actual<'a> {
+    pub endpoints: &'a BTreeMap<EndpointKey, EndpointValue>,
+    pub workloads: &'a BTreeMap<EndpointKey, Workload>,
+    pub rules: &'a BTreeMap<RuleKey, Ports>,
+    pub egress_networks: &'a EgressNetworks,
+}
+
+/// Adds the policy to `contents`, and returns the contents of `EGRESS_NETWORKS`.
+///
+/// An endpoint in [`Policy::unknown`] keeps its workload and rules. The tasks of a removed service thus
+/// stay confined until they have stopped.
+pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> EgressNetworks {
+    let retained = add_workloads(contents, policy, actual);
+    let rules = policy.rules.iter().map(|(key, ports)| (*key, to_ports(ports)));
+    let old_rules = actual
+        .rules
+        .iter()
+        .filter(|(key, _)| retained.contains(&key.subject));
+    contents.rules = old_rules
+        .map(|(key, ports)| (*key, *ports))
+        .chain(rules)
+        .collect();
+    for port in &policy.restricted_ports {
+        let key = PublishedKey {
+            address: port.floating_ip.map(address).unwrap_or_default(),
+            protocol: port.protocol.number().into(),
+            port_be: port.port.to_be(),
+        };
+        let protected = if port.is_protected { POLICY_PROTECTED } else { 0 };
+        *contents.restricted_ports.entry(key).or_default() |= POLICY_CONFINED | protected;
+    }
+    set_flags(contents);
+    let mut networks = egress_networks(&policy.egress_networks);
+    let is_retained = |key: &EgressKey| retained.contains(&key.subject) || retained.contains(&!key.subject);
+    networks.extend(
+        actual
+            .egress_networks
+            .iter()
+            .filter(|((_, key), _)| is_retained(key)),
+    );
+    networks
+}
+
+/// Fills `contents.workloads`. Returns the identities of the services whose workloads only the kernel knows.
+fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> BTreeSet<u64> {
+    let listed = policy.workloads.iter().map(|(&(network, ip), workload)| {
+        let address = address(ip);
+        (EndpointKey { network, address }, *workload)
+    });
+    let mut workloads: BTreeMap<EndpointKey, Workload> = listed.collect();
+    let known: BTreeSet<u64> = workloads.values().map(|workload| workload.service).collect();
+    let mut retained = BTreeSet::new();
+    for &(network, ip) in &policy.unknown {
+        let address = address(ip);
+        let key = EndpointKey { network, address };
+        if let Some(workload) = actual
+            .workloads
+            .get(&key)
+            .filter(|_| is_same_endpoint(contents, actual, &key))
+        {
+            workloads.insert(key, *workload);
+            retained.insert(workload.service);
+        }
+    }
+    let with_policy = workloads
+        .iter()
+        .filter(|(_, workload)| workload.has(Workload::ANY_POLICY));
+    let networks: BTreeSet<u32> = with_policy.map(|(key, _)| key.network).collect();
+    workloads.retain(|key, _| networks.contains(&key.network) && contents.endpoints.contains_key(key));
+    for (key, workload) in &mut workloads {
+        if is_tracked_late(contents, actual, key) {
+            workload.flags |= Workload::TRACKED_LATE;
+        }
+    }
+    contents.workloads = workloads;
+    &retained - &known
+}
+
+/// Whether the endpoint is in the kernel already, and belongs to the same container there.
+fn is_same_endpoint(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> bool {
+    let location = |endpoint: &EndpointValue| (endpoint.kind, endpoint.node, endpoint.ifindex);
+    let desired = contents.endpoints.get(key).map(location);
+    desired.is_some() && desired == actual.endpoints.get(key).map(location)
+}
+
+/// Whether a local container has run without policy at some time.
+fn is_tracked_late(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> bool {
+    let was_untracked = |endpoint: &EndpointValue| endpoint.flags & ENDPOINT_POLICY == 0;
+    let was_late = actual
+        .workloads
+        .get(key)
+        .is_some_and(|old| old.has(Workload::TRACKED_LATE));
+    let local = actual.endpoints.get(key).filter(|endpoint| endpoint.ifindex != 0);
+    is_same_endpoint(contents, actual, key)
+        && local.is_some_and(|endpoint| was_late || was_untracked(endpoint))
+}
+
+/// Marks the endpoints whose packets must be checked.
+fn set_flags(contents: &mut Contents) {
+    let mut ports = contents.restricted_ports.values();
+    let protected = if ports.any(|closed_to| closed_to & POLICY_PROTECTED != 0) {
+        POLICY_PROTECTED
+    } else {
+        0
+    };
+    let workloads = &contents.workloads;
+    let sender_flags = |network: u32, address: Address| {
+        let workload = workloads.get(&EndpointKey { network, address });
+        let flag = |flags: u32, bit: u32| {
+            if workload.is_some_and(|workload| workload.has(flags)) {
+                bit
+            } else {
+                0
+            }
+        };
+        flag(Workload::ANY_POLICY, POLICY_OVERLAY)
+            | flag(Workload::EGRESS_RULES, POLICY_EGRESS)
+            | flag(Workload::CONFINED, POLICY_CONFINED)
+            | protected
+    };
+    for interface in contents.interfaces.values_mut() {
+        interface.policy = sender_flags(interface.network, interface.address);
+    }
+    for (key, source) in &mut contents.sources {
+        source.policy = sender_flags(source.network, key.address);
+    }
+    for alias in contents.host_aliases.values_mut() {
+        let interface = contents.interfaces.get(&alias.ifindex);
+        alias.has_egress_rules = interface
+            .is_some_and(|interface| interface.policy & POLICY_EGRESS != 0)
+            .into();
+    }
+    for (key, _) in workloads
+        .iter()
+        .filter(|(_, workload)| workload.has(Workload::ANY_POLICY))
+    {
+        contents
+            .endpoints
+            .entry(*key)
+            .and_modify(|endpoint| endpoint.flags |= ENDPOINT_POLICY);
+    }
+}
+
+/// Converts the networks to prefixes. A look-up finds only the longest prefix, so each prefix also gets the
+/// ports of the networks that contain it.
+fn egress_networks(networks: &BTreeMap<(u64, IpNet), PortSet>) -> EgressNetworks {
+    let mut entries = EgressNetworks::new();
+    // The map's order puts each network before those that it contains.
+    let mut ancestors: Vec<(u64, IpNet, PortSet)> = Vec::new();
+    for (&(service, network), ports) in networks {
+        ancestors.retain(|(other, outer, _)| *other == service && outer.contains(&network));
+        let ports = ancestors
+            .last()
+            .map_or_else(|| ports.clone(), |(.., inherited)| inherited | ports);
+        let host_bits = u32::from(network.max_prefix_len() - network.prefix_len());
+        let key = EgressKey::new(service, address(network.network()));
+        entries.insert((EgressKey::BITS - host_bits, key), to_ports(&ports));
+        ancestors.push((service, network, ports));
+    }
+    entries
+}
+
+/// Ranges beyond [`MAX_PORT_RANGES`] are left out, and so stay closed.
+fn to_ports(set: &PortSet) -> Ports {
+    let mut ranges = [PortRange::default(); MAX_PORT_RANGES];
+    if set.contains(&PortRange::ALL) {
+        ranges[0] = PortRange::ALL;
+    } else {
+        ranges
+            .iter_mut()
+            .zip(set)
+            .for_each(|(slot, range)| *slot = *range);
+    }
+    Ports { ranges }
+}
+
+/// Whether the egress rule `internet` covers this address, provided that it is no address of the swarm.
+pub fn is_public(ip: std::net::IpAddr) -> bool {
+    skep_ebpf_common::is_public(address(ip))
+}

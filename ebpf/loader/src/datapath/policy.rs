@@ -1,0 +1,143 @@
+//! Admits the addresses that DNS names in egress rules resolve to, and reads the counters of violated rules.
+//! `core/policy.rs` computes the other maps of network policy.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use aya::maps::{HashMap, Map, MapData, MapError};
+use skep_ebpf_common::{EgressKey, RESOLVED_LIFETIME_S, ResolvedValue, ViolationKey};
+
+use super::{Datapath, DatapathError};
+use crate::core::map_contents::address;
+use crate::io::table::{MapsError, insert, is_absent, open_pinned, remove};
+
+const RESOLVED: &str = "RESOLVED";
+const VIOLATIONS: &str = "VIOLATIONS";
+/// The max number of resolved addresses per service and address family. A container could otherwise fill the
+/// map through a wildcard.
+const MAX_ADDRESSES: usize = 4096;
+/// How often expired addresses are removed, at most.
+const SWEEP_INTERVAL_S: u32 = 600;
+
+/// A separate handle to the map of resolved addresses, so that a DNS response never waits for
+/// [`Datapath::sync`].
+#[derive(Debug)]
+pub struct ResolvedAddresses {
+    map: HashMap<MapData, EgressKey, ResolvedValue>,
+    /// The number of entries, by `EgressKey::subject`.
+    counts: BTreeMap<u64, usize>,
+    next_sweep_s: u32,
+}
+
+impl ResolvedAddresses {
+    /// Lets `service` connect to `ip` under the rule for the DNS `pattern`. Both are identities. The address
+    /// stays usable for `ttl_s`, and at least for an hour. `now` is [`Datapath::now`].
+    ///
+    /// # Errors
+    /// When the map cannot be read or written.
+    pub fn admit(
+        &mut self,
+        service: u64,
+        pattern: u64,
+        ip: IpAddr,
+        ttl_s: u32,
+        now: Duration,
+    ) -> Result<(), DatapathError> {
+        let now_s = now.as_secs() as u32;
+        let key = EgressKey::new(service, address(ip));
+        if now_s >= self.next_sweep_s
+            || self
+                .counts
+                .get(&key.subject)
+                .is_some_and(|count| *count >= MAX_ADDRESSES)
+        {
+            self.sweep(now_s)?;
+        }
+        let mut value = match self.map.get(&key, 0) {
+            Ok(value) => value,
+            Err(source) if is_absent(&source) => {
+                *self.counts.entry(key.subject).or_default() += 1;
+                ResolvedValue::default()
+            }
+            Err(source) => {
+                return Err(MapsError::Read {
+                    map: RESOLVED,
+                    source,
+                }
+                .into());
+            }
+        };
+        if !value.patterns.contains(&pattern) {
+            value.patterns.rotate_right(1);
+            value.patterns[0] = pattern;
+        }
+        value.expires_s = value
+            .expires_s
+            .max(now_s.saturating_add(ttl_s.max(RESOLVED_LIFETIME_S)));
+        Ok(insert(&mut self.map, RESOLVED, key, value)?)
+    }
+
+    /// Removes the expired addresses. A service that has reached its limit also loses the quarter that expires
+    /// first. Open connections are not affected.
+    fn sweep(&mut self, now_s: u32) -> Result<(), DatapathError> {
+        let mut by_subject: BTreeMap<u64, Vec<(u32, EgressKey)>> = BTreeMap::new();
+        for entry in self.map.iter() {
+            let (key, value) = entry.map_err(|source| MapsError::Read {
+                map: RESOLVED,
+                source,
+            })?;
+            by_subject
+                .entry(key.subject)
+                .or_default()
+                .push((value.expires_s, key));
+        }
+        self.counts.clear();
+        for (subject, mut entries) in by_subject {
+            entries.sort_unstable();
+            let expired = entries.partition_point(|(expires_s, _)| *expires_s < now_s);
+            let excess = if entries.len() >= MAX_ADDRESSES {
+                entries.len() / 4
+            } else {
+                0
+            };
+            for (_, key) in entries.drain(..expired.max(excess)) {
+                remove(&mut self.map, RESOLVED, &key)?;
+            }
+            self.counts.insert(subject, entries.len());
+        }
+        self.next_sweep_s = now_s + SWEEP_INTERVAL_S;
+        Ok(())
+    }
+}
+
+impl Datapath {
+    /// Opens a handle to the resolved addresses. The handle may outlive this `Datapath`.
+    ///
+    /// # Errors
+    /// When the pinned map cannot be opened.
+    pub fn resolved_addresses(&self) -> Result<ResolvedAddresses, DatapathError> {
+        Ok(ResolvedAddresses {
+            map: open_pinned(&self.pins, RESOLVED)?,
+            counts: BTreeMap::new(),
+            next_sweep_s: 0,
+        })
+    }
+
+    /// Returns the number of packets from local containers that violated a rule. The map holds the most recent
+    /// 2,048 combinations of client, server and rule.
+    ///
+    /// # Errors
+    /// When the pinned map cannot be read.
+    pub fn violations(&self) -> Result<BTreeMap<ViolationKey, u64>, DatapathError> {
+        let read = || -> Result<_, MapError> {
+            let data = MapData::from_pin(self.pins.join(VIOLATIONS))?;
+            let map: HashMap<MapData, ViolationKey, u64> = Map::LruHashMap(data).try_into()?;
+            map.iter().collect()
+        };
+        Ok(read().map_err(|source| MapsError::Read {
+            map: VIOLATIONS,
+            source,
+        })?)
+    }
+}

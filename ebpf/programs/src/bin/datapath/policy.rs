@@ -1,0 +1,384 @@
+//! Enforces network policy on each packet. `rules.rs` decides whether a connection is allowed. This file
+//! stores the decision in a flow, so that replies pass and later packets need one look-up.
+//!
+//! The nodes at both ends check a packet. The sender's node refuses it, so that the client fails at once. The
+//! receiver's node drops it silently, in case the sender's node has older rules.
+
+use aya_ebpf::bindings::BPF_NOEXIST;
+use skep_ebpf_common::state::is_closed;
+use skep_ebpf_common::{
+    DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowValue, HostAliasValue, OWN_DEDICATED, POLICY_CONFINED,
+    POLICY_EGRESS, POLICY_PROTECTED, PublishedKey, REPLY_ONLY_MARK, RuleKey, SEEN, ViolationKey, Workload,
+};
+use skep_ebpf_programs::headers::{
+    FORM_ERROR, FORM_LATER_FRAGMENT, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
+};
+
+use crate::family::Family;
+use crate::flows;
+use crate::global::global;
+use crate::maps::{INTERFACES, OWN_ADDRESSES, POLICY_GENERATION, RESTRICTED_PORTS, VIOLATIONS};
+use crate::rules::{self, ALLOW, AUDITED, Decision, is_enforced};
+use crate::scratch::{Path, Scratch, read_clock};
+use crate::skb::Skb;
+use crate::verdict::{Code, UNDECIDED, drop, drop_or_refuse};
+
+/// The bits of the argument `local`, which says which ends of the packet are on this node.
+pub const SENDER: u32 = 1;
+pub const RECEIVER: u32 = 2;
+
+/// The first port that Linux gives to clients by default (`net.ipv4.ip_local_port_range`).
+const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+
+/// Checks a packet between two endpoints of `scratch.network`. With `is_translated`, the receiver is the
+/// destination in `scratch.to`. Returns [`UNDECIDED`] if the packet may pass.
+#[inline(always)]
+pub fn between<A: Family>(scratch: &mut Scratch<A>, local: u32, is_translated: bool) -> Code {
+    set_direct_path(scratch, local, u32::from(is_translated));
+    check(scratch, local)
+}
+
+/// This is a separate function to save stack.
+#[inline(never)]
+fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: u32, is_translated: u32) {
+    let headers = &scratch.headers;
+    // For an ICMP error from another node, `overlay.rs` has verified the source in the quoted packet.
+    let source_be = if local & SENDER == 0 {
+        &headers.tuple.source_be
+    } else {
+        &headers.source_be
+    };
+    let destination_be = if is_translated == 0 {
+        &headers.destination_be
+    } else {
+        &scratch.to.destination_be
+    };
+    let path = &mut scratch.policy.path;
+    path.source_be = *source_be;
+    path.sender_be = *source_be;
+    path.destination_be = *destination_be;
+    path.receiver_be = *destination_be;
+}
+
+/// Returns the value of `local` for a local container's packet to the endpoint with this `ifindex`.
+#[inline(always)]
+pub fn local_ends(receiver_ifindex: u32) -> u32 {
+    if receiver_ifindex == 0 {
+        SENDER
+    } else {
+        SENDER | RECEIVER
+    }
+}
+
+global! {
+    /// Checks a container's packet to its host or to the outside. Returns [`UNDECIDED`] if it may pass.
+    pub fn leaving(skb, scratch) = check_leaving
+}
+
+#[inline(always)]
+fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
+    let source_be = scratch.headers.source_be;
+    let destination_be = scratch.headers.destination_be;
+    scratch.policy.path = Path {
+        source_be,
+        destination_be,
+        sender_be: source_be,
+        receiver_be: A::default(),
+    };
+    if is_restricted_port(scratch) {
+        rules::load_workloads(scratch, 0);
+        return reject(scratch, DropReason::RestrictedPort as u32, SENDER);
+    }
+    if scratch.policy.flags & POLICY_EGRESS == 0 {
+        return UNDECIDED;
+    }
+    scratch.policy.is_reply_only = 0;
+    let code = check(scratch, SENDER);
+    if scratch.policy.is_reply_only != 0 {
+        skb.set_mark(REPLY_ONLY_MARK);
+    }
+    code
+}
+
+/// Whether the packet is for a published port with an allow list that this container must not bypass. The
+/// entry node cannot decide this, because the packet arrives there with a node's address.
+#[inline(always)]
+fn is_restricted_port<A: Family>(scratch: &Scratch<A>) -> bool {
+    let scope = scratch.policy.flags & (POLICY_CONFINED | POLICY_PROTECTED);
+    if scope == 0 {
+        return false;
+    }
+    let destination_be = scratch.headers.destination_be;
+    if destination_be.is_host_placeholder() {
+        return true;
+    }
+    let mut key = PublishedKey {
+        address: destination_be.address(),
+        protocol: u16::from(scratch.headers.protocol),
+        port_be: scratch.headers.tuple.destination_port_be,
+    };
+    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
+    if unsafe { OWN_ADDRESSES.get(key.address) }.is_none_or(|own| own.flags & OWN_DEDICATED == 0) {
+        key.address = Default::default();
+    }
+    unsafe { RESTRICTED_PORTS.get(key) }.is_some_and(|closed_to| closed_to & scope != 0)
+        && rules::is_swarm_address(scratch, &destination_be.address())
+}
+
+/// Tracks a packet from the host to a container with egress rules, so that the container may reply.
+#[inline(always)]
+pub fn from_host(scratch: &mut Scratch<u32>, alias: &HostAliasValue) -> Code {
+    let Some(interface) = (unsafe { INTERFACES.get(alias.ifindex) }) else {
+        return drop(DropReason::UnknownInterface);
+    };
+    scratch.network = interface.network;
+    scratch.gateway_be = alias.gateway_be;
+    scratch.policy.path = Path {
+        source_be: scratch.headers.source_be,
+        destination_be: alias.address_be,
+        sender_be: 0,
+        receiver_be: alias.address_be,
+    };
+    check(scratch, RECEIVER)
+}
+
+global! {
+    /// Checks a packet along `scratch.policy.path`. Returns [`UNDECIDED`] if it may pass. Overwrites
+    /// `scratch.key` and `scratch.value`.
+    pub fn check(scratch, local) = check_packet
+}
+
+#[inline(always)]
+fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
+    read_clock(scratch);
+    // Read the generation before the rules, so that a concurrent change causes another evaluation.
+    scratch.policy.generation = POLICY_GENERATION.get(0).copied().unwrap_or(0);
+    let direction = set_key(scratch);
+    scratch.policy.direction = u32::from(direction);
+    let Some(found) = flows::find(scratch, FLOW_POLICY) else {
+        return check_untracked(scratch, local);
+    };
+    let is_reply = found.value.flags != direction;
+    if is_request(scratch) && (is_reply || is_closed(found.value)) {
+        return check_untracked(scratch, local);
+    }
+    if found.value.generation() != scratch.policy.generation {
+        scratch.policy.pattern = found.value.pattern();
+        let decision = rules::evaluate(scratch, u32::from(is_reply));
+        if is_enforced(decision) {
+            // The flow stays until it expires, so that packets in both directions are refused.
+            return reject(scratch, decision, local);
+        }
+        report(scratch, decision, local);
+        found
+            .value
+            .set_decision(scratch.policy.generation, scratch.policy.pattern);
+    }
+    if is_reply {
+        flows::touch_reverse(scratch, found);
+    } else {
+        if found.value.pattern() != 0 {
+            infer_reply_state(scratch, found.value);
+        }
+        flows::touch_forward(scratch, found);
+    }
+    UNDECIDED
+}
+
+/// Infers the state of an outside server from its client's segment, because the server's own segments bypass
+/// the data plane. A connection that a DNS name allows needs an established flow to outlive the address.
+#[inline(always)]
+fn infer_reply_state<A: Family>(scratch: &Scratch<A>, flow: &mut FlowValue) {
+    let flags = scratch.headers.tcp_flags;
+    if flags & (TCP_SYN | TCP_ACK) == TCP_ACK && flow.forward & SEEN == 0 {
+        flow.forward |= SEEN;
+        flow.reverse |= SEEN;
+    }
+    if flags & TCP_FIN != 0 {
+        flow.reverse |= FIN;
+    }
+}
+
+/// Sets a key that is the same for both directions. Returns [`FLOW_REVERSED`] if the packet's source is the
+/// key's `server`, and 0 otherwise.
+#[inline(always)]
+fn set_key<A: Family>(scratch: &mut Scratch<A>) -> u8 {
+    let path = &scratch.policy.path;
+    let tuple = &scratch.headers.tuple;
+    let source = (&path.source_be, tuple.source_port_be);
+    let destination = (&path.destination_be, tuple.destination_port_be);
+    // The end with the higher port is usually the client.
+    let rank = |end: (&A, u16)| u64::from(u16::from_be(end.1)) << 32 | u64::from(end.0.digest_be());
+    let (client, server, direction) = if rank(source) >= rank(destination) {
+        (source, destination, 0)
+    } else {
+        (destination, source, FLOW_REVERSED)
+    };
+    // Write the fields one by one, because the stack has no space for a copy of the key.
+    let key = &mut scratch.key;
+    key.network = scratch.network;
+    key.protocol = scratch.headers.protocol;
+    key.kind = FLOW_POLICY;
+    key.pad = 0;
+    key.client = client.0.address();
+    key.client_port_be = client.1;
+    key.server = server.0.address();
+    key.server_port_be = server.1;
+    direction
+}
+
+/// Whether the packet can never be a reply.
+#[inline(always)]
+fn is_request<A: Family>(scratch: &Scratch<A>) -> bool {
+    let headers = &scratch.headers;
+    if headers.protocol == TCP {
+        return headers.opens();
+    }
+    headers.protocol == A::ICMP && headers.form != FORM_LATER_FRAGMENT && headers.icmp_type != A::ECHO_REPLY
+}
+
+global! {
+    /// Checks a packet that belongs to no flow, and creates a flow if the packet may open one.
+    fn check_untracked(scratch, local) = evaluate_and_track
+}
+
+#[inline(always)]
+fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: u32) -> Code {
+    scratch.policy.pattern = 0;
+    let decision = rules::evaluate(scratch, 0);
+    if decision != ALLOW {
+        if is_untracked_reply(scratch, decision, local) {
+            return UNDECIDED;
+        }
+        if is_enforced(decision) {
+            return reject(scratch, decision, local);
+        }
+        report(scratch, decision, local);
+    }
+    if !starts_flow(scratch) {
+        return UNDECIDED;
+    }
+    scratch.value = FlowValue {
+        flags: scratch.policy.direction as u8,
+        ..FlowValue::default()
+    };
+    scratch
+        .value
+        .set_decision(scratch.policy.generation, scratch.policy.pattern);
+    if flows::create(scratch, FLOW_POLICY) {
+        UNDECIDED
+    } else {
+        drop(DropReason::FlowTableFull)
+    }
+}
+
+/// Whether an allowed packet makes its sender the client of a new flow. A TCP connection that is already open
+/// gets a flow too, if its ports show who the client is.
+#[inline(always)]
+fn starts_flow<A: Family>(scratch: &Scratch<A>) -> bool {
+    let headers = &scratch.headers;
+    if headers.form == FORM_ERROR || headers.form == FORM_LATER_FRAGMENT {
+        return false;
+    }
+    match headers.protocol {
+        TCP if headers.opens() => true,
+        TCP => {
+            headers.tcp_flags & (TCP_RST | TCP_FIN) == 0
+                && is_client_and_server(headers.tuple.source_port_be, headers.tuple.destination_port_be)
+        }
+        protocol if protocol == A::ICMP => headers.icmp_type == A::ECHO_REQUEST,
+        // The datagram may be a server's reply in an older exchange, which the rules now forbid.
+        _ => {
+            !scratch.policy.client.has(Workload::TRACKED_LATE)
+                || !is_client_and_server(headers.tuple.destination_port_be, headers.tuple.source_port_be)
+        }
+    }
+}
+
+#[inline(always)]
+fn is_client_and_server(client_port_be: u16, server_port_be: u16) -> bool {
+    u16::from_be(client_port_be) >= FIRST_EPHEMERAL_PORT
+        && u16::from_be(server_port_be) < FIRST_EPHEMERAL_PORT
+}
+
+/// Whether a packet that may not open a connection is probably a reply in an allowed connection without a
+/// flow. `decision` is the decision on the packet's own direction.
+#[inline(always)]
+fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) -> bool {
+    let headers = &scratch.headers;
+    let path = &scratch.policy.path;
+    let is_egress = decision & !AUDITED == DropReason::EgressRule as u32;
+    let is_tcp_reply = headers.protocol == TCP && !headers.opens();
+    if path.receiver_be.is_none() {
+        // The request came through a host-mode port, so only the node's conntrack has seen it.
+        let port = u32::from(u16::from_be(headers.tuple.source_port_be));
+        let can_reply = is_egress && (is_tcp_reply || headers.protocol == UDP);
+        scratch.policy.rule = RuleKey {
+            subject: scratch.policy.client.service,
+            peer: RuleKey::HOST_PORTS,
+        };
+        let is_reply = can_reply && rules::has_port(scratch, port) != 0;
+        scratch.policy.is_reply_only = u32::from(is_reply && is_enforced(decision));
+        return is_reply;
+    }
+    // The connection may be older than the rule. That is possible only for a container that already ran, and
+    // only its own node knows. Such a segment cannot open a connection.
+    let may_be_older = if is_egress {
+        path.destination_be == path.receiver_be && scratch.policy.client.has(Workload::TRACKED_LATE)
+    } else {
+        local & RECEIVER == 0 || scratch.policy.server.has(Workload::TRACKED_LATE)
+    };
+    let tuple = &headers.tuple;
+    if !is_tcp_reply
+        || !may_be_older
+        || !is_client_and_server(tuple.destination_port_be, tuple.source_port_be)
+    {
+        return false;
+    }
+    if !is_enforced(rules::evaluate(scratch, 1)) {
+        return true;
+    }
+    // The caller reports the packet's own direction.
+    rules::load_workloads(scratch, 0);
+    false
+}
+
+#[inline(always)]
+fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) -> Code {
+    // An unknown endpoint will be known in a moment, so the client must retransmit rather than fail.
+    let is_refused = local & SENDER != 0 && decision != DropReason::UnknownWorkload as u32;
+    if is_refused {
+        count(scratch, decision);
+    }
+    drop_or_refuse(decision, is_refused)
+}
+
+/// Reports a violation of a rule in audit mode. Only the sender's node does, so that it counts once.
+#[inline(always)]
+fn report<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: u32) {
+    if decision != ALLOW && local & SENDER != 0 {
+        scratch.policy.audited = decision & !AUDITED;
+        count(scratch, decision);
+    }
+}
+
+global! {
+    fn count(scratch, decision) = count_violation
+}
+
+#[inline(always)]
+fn count_violation<A: Family>(scratch: &mut Scratch<A>, decision: Decision) -> u32 {
+    let key = ViolationKey {
+        client: scratch.policy.client.service,
+        server: scratch.policy.server.service,
+        reason: decision & !AUDITED,
+        is_audited: u32::from(decision & AUDITED != 0),
+    };
+    match VIOLATIONS.get_ptr_mut(key) {
+        // SAFETY: one number. Concurrent updates may lose a count.
+        Some(packets) => unsafe { *packets += 1 },
+        // The insert fails only if another CPU was faster.
+        None => VIOLATIONS.insert(&key, &1, u64::from(BPF_NOEXIST)).unwrap_or(()),
+    }
+    0
+}

@@ -1,0 +1,235 @@
+//! Decides whether network policy allows a connection. `docs/guides/network-policy.md` describes the rules,
+//! and `policy.rs` applies the decision to packets.
+
+use aya_ebpf::maps::lpm_trie::Key;
+use skep_ebpf_common::{Address, DropReason, EgressKey, RESOLVED_LIFETIME_S, RuleKey, Workload, is_public};
+
+use crate::family::Family;
+use crate::global::global;
+use crate::maps::{EGRESS_NETWORKS, LOCAL_ADDRESSES, OWN_ADDRESSES, PEERS, RESOLVED, RULES, WORKLOADS};
+use crate::scratch::Scratch;
+use crate::send::endpoint_key;
+
+/// [`ALLOW`], or the number of the [`DropReason`] that names the violated rule, possibly with [`AUDITED`].
+pub type Decision = u32;
+pub const ALLOW: Decision = 0;
+/// The bit of a [`Decision`] which says that the violated rule is in audit mode.
+pub const AUDITED: Decision = 0x80;
+
+#[inline(always)]
+pub fn is_enforced(decision: Decision) -> bool {
+    decision != ALLOW && decision & AUDITED == 0
+}
+
+#[inline(always)]
+fn violation(reason: DropReason, is_audited: bool) -> Decision {
+    reason as u32 | if is_audited { AUDITED } else { 0 }
+}
+
+/// Combines two decisions. An enforced rule takes precedence over an audited one.
+#[inline(always)]
+fn stricter(first: Decision, second: Decision) -> Decision {
+    if first == ALLOW || (!is_enforced(first) && is_enforced(second)) {
+        second
+    } else {
+        first
+    }
+}
+
+global! {
+    /// Copies the workloads at the ends of `scratch.policy.path` to `client` and `server`. The client is the
+    /// sender, or the receiver if `is_reply` is 1. An end without an endpoint gets zeros. Returns 0 if an
+    /// endpoint has no workload yet.
+    pub fn load_workloads(scratch, is_reply) = copy_workloads
+}
+
+#[inline(always)]
+fn copy_workloads<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> u32 {
+    let policy = &mut scratch.policy;
+    let (sender, receiver) = if is_reply == 0 {
+        (&mut policy.client, &mut policy.server)
+    } else {
+        (&mut policy.server, &mut policy.client)
+    };
+    let has_sender = copy_workload(scratch.network, policy.path.sender_be, sender);
+    u32::from(copy_workload(scratch.network, policy.path.receiver_be, receiver) && has_sender)
+}
+
+#[inline(always)]
+fn copy_workload<A: Family>(network: u32, address_be: A, to: &mut Workload) -> bool {
+    *to = Workload::default();
+    if address_be.is_none() {
+        return true;
+    }
+    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
+    let Some(workload) = (unsafe { WORKLOADS.get(endpoint_key(network, address_be)) }) else {
+        return false;
+    };
+    *to = *workload;
+    true
+}
+
+global! {
+    /// Decides on the connection from the packet's sender to its receiver, or on the opposite connection if
+    /// `is_reply` is 1. `scratch.policy.pattern` is the DNS pattern that has allowed the connection so far, or
+    /// 0. It is updated.
+    pub fn evaluate(scratch, is_reply) = evaluate_connection
+}
+
+#[inline(always)]
+fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> Decision {
+    if load_workloads(scratch, is_reply) == 0 {
+        return DropReason::UnknownWorkload as u32;
+    }
+    let path = &scratch.policy.path;
+    let tuple = &scratch.headers.tuple;
+    let (address_be, endpoint_be, port_be) = if is_reply == 0 {
+        (path.destination_be, path.receiver_be, tuple.destination_port_be)
+    } else {
+        (path.source_be, path.sender_be, tuple.source_port_be)
+    };
+    let port = u32::from(u16::from_be(port_be));
+    // The server is outside the network if it is no endpoint, or is behind a container that routes.
+    let is_outside = address_be != endpoint_be;
+    scratch.policy.destination = EgressKey::new(scratch.policy.client.service, address_be.address());
+    let client = &scratch.policy.client;
+    let egress_violation = violation(DropReason::EgressRule, client.has(Workload::AUDIT));
+    let has_egress_rules = client.has(Workload::EGRESS_RULES);
+    let mut egress = ALLOW;
+    if has_egress_rules
+        && is_outside
+        && allows_egress(scratch, port) == 0
+        && allows_by_name(scratch, port) == 0
+    {
+        egress = egress_violation;
+    }
+    // The gateway forwards requests to all routes, so it does not count as an ordinary endpoint.
+    if scratch.policy.server.has(Workload::GATEWAY)
+        && !(has_egress_rules && allows(scratch, scratch.policy.client.service, RuleKey::GATEWAY, port))
+    {
+        if has_egress_rules {
+            egress = egress_violation;
+        }
+        if scratch.policy.client.flags & (Workload::CONFINED | Workload::PROXY) == Workload::CONFINED {
+            egress = stricter(egress, DropReason::Isolated as u32);
+        }
+    }
+    stricter(egress, evaluate_ingress(scratch, port))
+}
+
+global! {
+    /// Applies the server's ingress rules, and the isolation of the network.
+    fn evaluate_ingress(scratch, port) = ingress_decision
+}
+
+#[inline(always)]
+fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision {
+    let client = &scratch.policy.client;
+    let server = &scratch.policy.server;
+    let is_between_endpoints = client.service != 0 && server.service != 0;
+    if !is_between_endpoints || client.service == server.service || client.has(Workload::GATEWAY) {
+        return ALLOW;
+    }
+    let mut decision = ALLOW;
+    if server.has(Workload::INGRESS_RULES) {
+        // An ingress rule also admits a client from another stack on an isolated network.
+        let subject = server.service;
+        if allows(scratch, subject, scratch.policy.client.service, port)
+            || allows(scratch, subject, scratch.policy.client.stack, port)
+        {
+            return ALLOW;
+        }
+        decision = violation(
+            DropReason::IngressRule,
+            scratch.policy.server.has(Workload::AUDIT),
+        );
+    }
+    let client = &scratch.policy.client;
+    let server = &scratch.policy.server;
+    let flags = client.flags | server.flags;
+    let is_isolated = flags & (Workload::ISOLATED | Workload::ISOLATED_AUDIT) != 0;
+    if !is_isolated || client.stack == server.stack || client.has(Workload::PROXY) {
+        return decision;
+    }
+    stricter(
+        decision,
+        violation(DropReason::Isolated, flags & Workload::ISOLATED == 0),
+    )
+}
+
+global! {
+    /// Returns 1 if a network or `internet` in the client's egress rules allows `scratch.policy.destination`.
+    fn allows_egress(scratch, port) = find_egress_rule
+}
+
+#[inline(always)]
+fn find_egress_rule<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
+    let service = scratch.policy.client.service;
+    scratch.policy.prefix = Key::new(EgressKey::BITS, scratch.policy.destination);
+    let network = EGRESS_NETWORKS.get(&scratch.policy.prefix);
+    if network.is_some_and(|ports| ports.contains(scratch.headers.protocol, port as u16)) {
+        return 1;
+    }
+    let is_allowed = allows(scratch, service, RuleKey::INTERNET, port);
+    let address = &scratch.policy.destination.address;
+    u32::from(is_allowed && is_public(*address) && !is_swarm_address(scratch, address))
+}
+
+global! {
+    /// Returns 1 if a DNS name in the client's egress rules has resolved to `scratch.policy.destination`.
+    fn allows_by_name(scratch, port) = find_pattern
+}
+
+#[inline(always)]
+fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
+    let service = scratch.policy.client.service;
+    // An open connection outlives the resolved address, but not the rule.
+    if scratch.policy.pattern != 0 && allows(scratch, service, scratch.policy.pattern, port) {
+        return 1;
+    }
+    // SAFETY: the entry stays readable for this run, and any CPU may write the expiry.
+    let Some(resolved) = RESOLVED
+        .get_ptr_mut(&scratch.policy.destination)
+        .map(|resolved| unsafe { &mut *resolved })
+    else {
+        return 0;
+    };
+    if resolved.expires_s < scratch.now_s {
+        return 0;
+    }
+    for at in 0..resolved.patterns.len() {
+        let pattern = resolved.patterns[at];
+        if pattern != 0 && allows(scratch, service, pattern, port) {
+            resolved.expires_s = resolved.expires_s.max(scratch.now_s + RESOLVED_LIFETIME_S);
+            scratch.policy.pattern = pattern;
+            return 1;
+        }
+    }
+    0
+}
+
+#[inline(always)]
+fn allows<A: Family>(scratch: &mut Scratch<A>, subject: u64, peer: u64, port: u32) -> bool {
+    scratch.policy.rule = RuleKey { subject, peer };
+    has_port(scratch, port) != 0
+}
+
+global! {
+    /// Returns 1 if the entry `scratch.policy.rule` exists, and has this port of the packet's protocol.
+    pub fn has_port(scratch, port) = look_up_port
+}
+
+#[inline(always)]
+fn look_up_port<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
+    let ports = unsafe { RULES.get(&scratch.policy.rule) };
+    u32::from(ports.is_some_and(|ports| ports.contains(scratch.headers.protocol, port as u16)))
+}
+
+/// Whether the address belongs to a node, is a floating IP, or stands for the container's host.
+#[inline(always)]
+pub fn is_swarm_address<A: Family>(scratch: &Scratch<A>, address: &Address) -> bool {
+    A::of(address) == scratch.gateway_be
+        || unsafe { PEERS.get(address) }.is_some()
+        || unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
+        || unsafe { OWN_ADDRESSES.get(address) }.is_some()
+}
