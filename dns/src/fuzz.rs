@@ -126,7 +126,7 @@ fn query_from_inside(table: &Arc<Table>, query: &[u8]) {
     ] {
         match respond(table, client, query, transport, 1) {
             Action::Ignore => {}
-            Action::Forward(request) => {
+            Action::Forward(request) | Action::Deny(request) => {
                 assert_eq!(client, OPEN, "a query leaves the node");
                 let upstream = request.for_upstream(7, request.query().name().clone());
                 upstream.to_vec().expect("a forwarded query can be written");

@@ -26,13 +26,16 @@ pub mod external_server;
 mod fuzz;
 mod io;
 mod metrics;
+mod observer;
 mod query_handler;
 mod server;
 mod table;
 pub mod zones;
 
+pub use self::core::egress::Egress;
 pub use external_server::{ExternalServer, ListenStatus};
 pub use io::socket::CONTAINER_QUERY_MARK;
 pub use metrics::{Counts, Outcome};
+pub use observer::{Observer, ResolvedName};
 pub use server::{Handle, Server, ServerError, Sockets};
 pub use table::{Client, ContainerResolver, StartingTask, Table, Zone};

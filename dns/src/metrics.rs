@@ -15,15 +15,18 @@ pub enum Outcome {
     Failed,
     /// The query was rejected because too many were pending.
     Refused,
+    /// The container's egress rules do not allow the name.
+    Denied,
 }
 
 impl Outcome {
-    pub const ALL: [Outcome; 5] = [
+    pub const ALL: [Outcome; 6] = [
         Outcome::Table,
         Outcome::Cache,
         Outcome::Upstream,
         Outcome::Failed,
         Outcome::Refused,
+        Outcome::Denied,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -33,6 +36,7 @@ impl Outcome {
             Outcome::Upstream => "upstream",
             Outcome::Failed => "failed",
             Outcome::Refused => "refused",
+            Outcome::Denied => "denied",
         }
     }
 }

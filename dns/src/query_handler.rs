@@ -6,15 +6,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use hickory_proto::op::ResponseCode;
+use hickory_proto::op::{Message, ResponseCode};
 use skep_common::chain;
 use skep_common::limiter::FairPermit;
 use tokio::sync::watch;
-use tracing::debug;
+use tracing::{debug, warn};
 
-use crate::core::message::{Action, Request, Transport, respond};
+use crate::core::egress::{self, Egress};
+use crate::core::message::{Action, Request, Transport, name_text, respond};
 use crate::io::upstream::{Upstream, query_container_resolver};
 use crate::metrics::{Counts, Outcome};
+use crate::observer::{Observer, ResolvedName};
 use crate::table::{ContainerResolver, Table};
 
 /// How a listener identifies its clients.
@@ -41,6 +43,7 @@ impl Origin {
 pub struct Service {
     table: watch::Receiver<Arc<Table>>,
     upstream: Arc<Upstream>,
+    observer: Option<Arc<dyn Observer>>,
     shuffle_seed: AtomicU64,
     pub counts: Arc<Counts>,
 }
@@ -61,15 +64,53 @@ pub struct PendingQuery {
     upstream: Arc<Upstream>,
     /// The name server to query from inside the client's container, if the client has one.
     resolver: Option<ContainerResolver>,
+    relay: Relay,
     counts: Arc<Counts>,
     slot: FairPermit,
 }
 
+/// Passes the responses of other servers on to one client.
+#[derive(Debug)]
+struct Relay {
+    observer: Option<Arc<dyn Observer>>,
+    egress: Option<Arc<Egress>>,
+}
+
+impl Relay {
+    /// Returns the reply, after the observer has admitted its addresses.
+    fn reply(&self, request: &Request, response: &Message) -> Vec<u8> {
+        let Some(observer) = &self.observer else {
+            return request.relay(response);
+        };
+        let name = name_text(request.query());
+        let egress = self.egress.as_deref();
+        let patterns: Vec<u64> = egress.iter().flat_map(|egress| egress.matching(&name)).collect();
+        let resolved = ResolvedName {
+            name: &name,
+            addresses: &egress::addresses(request.query().name(), response),
+            service: egress.map_or(0, |egress| egress.service),
+            patterns: &patterns,
+        };
+        match observer.on_resolved(&resolved) {
+            Ok(()) => request.relay(response),
+            Err(error) => {
+                warn!(%error, name, "cannot admit the addresses of an allowed name");
+                request.empty_reply(ResponseCode::ServFail)
+            }
+        }
+    }
+}
+
 impl Service {
-    pub fn new(table: watch::Receiver<Arc<Table>>, upstream: Upstream) -> Self {
+    pub fn new(
+        table: watch::Receiver<Arc<Table>>,
+        upstream: Upstream,
+        observer: Option<Arc<dyn Observer>>,
+    ) -> Self {
         Self {
             table,
             upstream: Arc::new(upstream),
+            observer,
             shuffle_seed: AtomicU64::new(0),
             counts: Arc::default(),
         }
@@ -91,15 +132,27 @@ impl Service {
                 self.counts.add(Outcome::Table);
                 return Resolution::Reply(reply);
             }
+            Action::Deny(request) => {
+                self.counts.add(Outcome::Denied);
+                if let Some(observer) = &self.observer {
+                    observer.on_denied(client, &name_text(request.query()));
+                }
+                // musl would end its search at REFUSED (cilium/cilium#11034).
+                return Resolution::Reply(request.empty_reply(ResponseCode::NXDomain));
+            }
             Action::Forward(request) => request,
         };
         let entry = table.clients.get(&client.to_canonical());
         let resolver = entry.and_then(|entry| entry.resolver.clone());
+        let relay = Relay {
+            observer: self.observer.clone(),
+            egress: entry.and_then(|entry| entry.egress.clone()),
+        };
         if resolver.is_none()
             && let Some(cached) = self.upstream.cached(&request)
         {
             self.counts.add(Outcome::Cache);
-            return Resolution::Reply(request.relay(&cached));
+            return Resolution::Reply(relay.reply(&request, &cached));
         }
         let slot = self.upstream.admit(client);
         if slot.is_evicted() {
@@ -111,6 +164,7 @@ impl Service {
             request,
             upstream: Arc::clone(&self.upstream),
             resolver,
+            relay,
             counts: Arc::clone(&self.counts),
             slot,
         }))
@@ -134,7 +188,7 @@ impl PendingQuery {
         match response {
             Ok(message) => {
                 self.counts.add(Outcome::Upstream);
-                self.request.relay(&message)
+                self.relay.reply(&self.request, &message)
             }
             Err(error) => {
                 self.counts.add(Outcome::Failed);

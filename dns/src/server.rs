@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::io::upstream::Upstream;
 use crate::io::{send_buffer, tcp, udp};
 use crate::metrics::Counts;
+use crate::observer::Observer;
 use crate::query_handler::{Origin, Service};
 use crate::table::Table;
 
@@ -53,11 +54,16 @@ impl Server {
         bind: SocketAddr,
         table: watch::Receiver<Arc<Table>>,
         upstreams: watch::Receiver<Vec<SocketAddr>>,
+        observer: Option<Arc<dyn Observer>>,
     ) -> Result<Self, ServerError> {
         let sockets = Sockets::bind(bind)?;
         let local_addr = sockets.local_addr;
         let handle = Handle {
-            service: Arc::new(Service::new(table, Upstream::new(upstreams, local_addr))),
+            service: Arc::new(Service::new(
+                table,
+                Upstream::new(upstreams, local_addr),
+                observer,
+            )),
             connections: FairLimiter::new(tcp::CONNECTION_LIMITS),
             stop: CancellationToken::new(),
         };

@@ -3,9 +3,12 @@
 //!
 //! The agent always replaces the whole table, and never edits it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
+
+use crate::core::egress::Egress;
 
 /// All the data of one node's DNS server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +35,10 @@ pub struct Client {
     /// The aliases of `--link`, by network id. Each maps to a name on that network. Aliases and names are in
     /// lower case.
     pub links: BTreeMap<String, BTreeMap<String, String>>,
+    /// The identities of the client's service and stack. See [`Zone::audiences`].
+    pub identities: [u64; 2],
+    /// The client's egress rules, if it has any.
+    pub egress: Option<Arc<Egress>>,
 }
 
 /// A name server that is queried from inside a container's network namespace. It sees the container as the
@@ -56,6 +63,21 @@ pub struct Zone {
     /// of the same service always get these addresses, to find their peers. Other clients get them only if
     /// the name has no other address, so that a rolling update loses no request.
     pub starting: BTreeMap<String, Vec<StartingTask>>,
+    /// On an isolated network, the identities that may see each address. Everybody sees an address that has no
+    /// entry.
+    pub audiences: BTreeMap<IpAddr, Arc<BTreeSet<u64>>>,
+}
+
+impl Zone {
+    pub fn is_visible(&self, address: &IpAddr, client: &Client) -> bool {
+        let audience = self.audiences.get(address);
+        audience.is_none_or(|audience| {
+            client
+                .identities
+                .iter()
+                .any(|identity| audience.contains(identity))
+        })
+    }
 }
 
 /// One address of a task that is starting.

@@ -72,6 +72,6 @@ async fn forged_neighbours_do_not_silence_the_server_of_the_containers() {
     enter_empty_network();
     let table = watch::Sender::default();
     let upstreams = watch::Sender::default();
-    let _server = Server::start(SERVER, table.subscribe(), upstreams.subscribe()).unwrap();
+    let _server = Server::start(SERVER, table.subscribe(), upstreams.subscribe(), None).unwrap();
     is_answered_among_forged_queries().await;
 }

@@ -72,7 +72,12 @@ fn start_with(upstreams: watch::Receiver<Vec<SocketAddr>>) -> (Server, watch::Se
     let (sender, receiver) = watch::channel(Arc::new(table()));
     let mut attempts = 0;
     loop {
-        match Server::start((loopback(53), 0).into(), receiver.clone(), upstreams.clone()) {
+        match Server::start(
+            (loopback(53), 0).into(),
+            receiver.clone(),
+            upstreams.clone(),
+            None,
+        ) {
             Ok(server) => return (server, sender),
             // The port the system chose for UDP is in use for TCP.
             Err(error) if attempts == 20 => panic!("{error}"),
@@ -417,7 +422,7 @@ async fn a_stopped_server_gives_its_address_back() {
     query_tcp(&mut stream, &query("web.", RecordType::A)).await;
     timeout(TIMEOUT, server.stop()).await.unwrap();
     let (_sender, receiver) = watch::channel(Arc::new(table()));
-    let again = Server::start(at, receiver, watch::channel(vec![]).1).unwrap();
+    let again = Server::start(at, receiver, watch::channel(vec![]).1, None).unwrap();
     assert_eq!(
         query_udp(again.local_addr(), 11, &query("web.", RecordType::A))
             .await

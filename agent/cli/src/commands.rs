@@ -32,6 +32,7 @@ pub mod licences;
 pub mod man_pages;
 pub mod metrics;
 pub mod network_test;
+pub mod policy;
 pub mod ps;
 pub mod restore;
 pub mod secret;
@@ -135,7 +136,7 @@ pub enum Command {
         /// Directory to use in place of /usr/share
         share: PathBuf,
     },
-    /// Inspect this node's data plane
+    /// Isolate networks, and inspect this node's data plane
     Net {
         #[command(subcommand)]
         command: NetCommand,
@@ -309,6 +310,10 @@ pub enum DockerSocketCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum NetCommand {
+    /// Let each stack reach only itself on a shared network
+    Isolate(policy::IsolateOptions),
+    /// The isolated networks, and the network rules of all services
+    Policy(Output),
     /// Packets dropped so far, by reason
     Drops(Output),
     /// How full the flow tables are
@@ -325,6 +330,8 @@ pub enum NetCommand {
 /// The agent cannot be reached, or rejects the request.
 pub async fn net(command: NetCommand) -> anyhow::Result<()> {
     match command {
+        NetCommand::Isolate(options) => policy::isolate(options).await,
+        NetCommand::Policy(Output { output }) => policy::list(output).await,
         NetCommand::Drops(Output { output }) => {
             output.print(&skep_client::get("/skep/net/drops").await?, tables::drops)
         }

@@ -22,6 +22,7 @@
 //! - [`tunnel`]: the peers and keys of encrypted networks, and key rotation.
 //! - [`connectivity`]: finds broken paths to other nodes.
 //! - [`router_containers`]: the containers that route for other networks.
+//! - [`policy`]: compiles isolation, and ingress and egress rules.
 //! - [`tables`]: builds the data plane's tables from assignments, liveness and local endpoints.
 //! - [`flow_summary`]: adds names to the connections that `skep flows` shows.
 //! - [`dns_records`], [`dns_zones`]: the names that containers and external clients can resolve.
@@ -53,6 +54,7 @@ pub mod host_ports;
 pub(crate) mod ingress_ipv6;
 pub mod links;
 pub mod peer_addresses;
+pub(crate) mod policy;
 pub mod port_forwarding;
 pub mod ports;
 pub(crate) mod probe_keys;

@@ -9,6 +9,7 @@ use skep_host::error_format::chain;
 use skep_manager::Clock;
 use skep_model::Flow;
 use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::TryRecvError;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::core::flow_summary::FlowAggregator;
@@ -56,12 +57,21 @@ impl Network {
         clock: Clock,
     ) {
         let mut aggregator = FlowAggregator::default();
+        let mut dns_events = self.dns_observer.subscribe();
         let mut tick = interval(READ_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for read in 1_u32.. {
             tick.tick().await;
             if let Err(error) = watch.read(|sample| aggregator.add(sample)) {
                 tracing::warn!(error = %chain(&error), "cannot read all flow samples from the eBPF programs");
+            }
+            loop {
+                match dns_events.try_recv() {
+                    Ok(event) => aggregator.add_dns(event),
+                    // Flows are samples, so lost events do no harm.
+                    Err(TryRecvError::Lagged(_)) => {}
+                    Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+                }
             }
             if read % READS_PER_BATCH != 0 {
                 continue;

@@ -17,6 +17,7 @@ mod bridges;
 mod connectivity;
 pub mod core;
 mod default_routes;
+mod dns_observer;
 mod driver;
 mod egress_ipv6;
 mod error;
@@ -46,7 +47,7 @@ use std::time::Duration;
 
 use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
 use skep_failover::{LeaseStatus, Probe};
-use skep_model::Flow;
+use skep_model::{Flow, PolicyViolation};
 use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -112,6 +113,7 @@ pub struct Network {
     flows: Arc<FlowTables>,
     dns: Mutex<Option<skep_dns::Server>>,
     dns_counts: Arc<skep_dns::Counts>,
+    dns_observer: Arc<dns_observer::DnsObserver>,
     probe: Probe,
     address_reconciler: Mutex<Option<AddressReconciler>>,
     provider: Option<watch::Receiver<provider::Statuses>>,
@@ -240,6 +242,16 @@ impl Network {
     /// When the counters cannot be read.
     pub async fn drops(&self) -> Result<Vec<(DropReason, u64)>, NetworkError> {
         self.request(ReconcilerRequest::Drops).await?
+    }
+
+    /// The number of packets from local containers that violated network policy so far.
+    ///
+    /// # Errors
+    /// When the counters cannot be read.
+    pub async fn violations(&self) -> Result<Vec<PolicyViolation>, NetworkError> {
+        let counts = self.request(ReconcilerRequest::Violations).await??;
+        let assignments = self.desired.borrow().assignments.clone();
+        Ok(self::core::policy::name_violations(&assignments, &counts))
     }
 
     /// The addresses on which this node serves the swarm's DNS zones, and an error message for each port that

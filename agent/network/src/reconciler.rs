@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use skep_common::watch_channel::publish;
 use skep_ebpf_loader::{
-    Datapath, DatapathConfig, DropReason, FlowRoutes, FlowTables, GwbridgeEntry, Watch, max_flows,
+    Datapath, DatapathConfig, DropReason, FlowRoutes, FlowTables, GwbridgeEntry, ViolationKey, Watch,
+    max_flows,
 };
 use skep_failover::{DEFAULT_PORT, Lease, Peer, ProbeSpec};
 use skep_host::core::address::DEFAULT_PORT as CONTROL_PORT;
@@ -70,6 +71,7 @@ const LINK_DEBOUNCE_FACTOR: u32 = 10;
 pub enum ReconcilerRequest {
     ZoneListeners(oneshot::Sender<ZoneServerStatus>),
     Drops(oneshot::Sender<Result<Vec<(DropReason, u64)>, NetworkError>>),
+    Violations(oneshot::Sender<Result<BTreeMap<ViolationKey, u64>, NetworkError>>),
     /// Makes the eBPF programs report packets for `skep flows`.
     Watch(oneshot::Sender<Result<Watch, NetworkError>>),
     Stop {
@@ -659,6 +661,9 @@ impl NetworkReconciler {
                 reply.send(block_in_place(|| self.zones.listeners())).is_ok()
             }
             ReconcilerRequest::Drops(reply) => reply.send(self.datapath.drops().map_err(Into::into)).is_ok(),
+            ReconcilerRequest::Violations(reply) => {
+                reply.send(self.datapath.violations().map_err(Into::into)).is_ok()
+            }
             ReconcilerRequest::Watch(reply) => {
                 let watch = block_in_place(|| self.datapath.watch());
                 reply.send(watch.map_err(Into::into)).is_ok()

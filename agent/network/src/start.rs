@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::constants::{NAMESPACE_FILE, RESOLVER};
 use crate::core::links::{TUNNEL_NAME, overlay_mtu};
+use crate::dns_observer::DnsObserver;
 use crate::driver::DataPlaneHandle;
 use crate::egress_ipv6::EgressIpv6;
 use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
@@ -73,10 +74,12 @@ pub async fn start(
     default_routes::resume(driver.connected_endpoints()).await;
     let upstreams = resolv_conf::upstreams()?;
     let (sinks, reports) = Sinks::new(mtu, upstreams);
+    let dns_observer = Arc::new(DnsObserver::new(datapath.resolved_addresses()?));
     let dns = skep_dns::Server::start(
         (RESOLVER, DNS_PORT).into(),
         sinks.dns.subscribe(),
         sinks.name_servers.subscribe(),
+        Some(dns_observer.clone()),
     )?;
     let peers = start_probes(&config, &desired, &datapath, &sinks)?;
     let tunnel = start_tunnel(&config, &namespace, &desired, &sinks, &peers.probe);
@@ -165,6 +168,7 @@ pub async fn start(
         reconciler_requests: request_sender,
         flows,
         dns_counts: dns.counts(),
+        dns_observer,
         dns: Mutex::new(Some(dns)),
         probe: peers.probe,
         address_reconciler: Mutex::new(Some(peers.address_reconciler)),

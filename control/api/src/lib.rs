@@ -30,6 +30,7 @@ mod migration;
 mod networks;
 mod nodes;
 pub mod overlays;
+mod policy;
 mod port_forward;
 mod proxy;
 mod remote_containers;

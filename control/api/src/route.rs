@@ -16,8 +16,8 @@ use crate::remote_containers::{self, Caller, caller_uid};
 use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::{
     Api, containers, cron, dashboard, dashboard_stream, dns, events, explain, flows, gateway, ingress,
-    join_tokens, logs, metrics, migration, networks, nodes, port_forward, resource_usage, secret_contents,
-    secrets_configs, services, swarm, swarm_backup, system, tasks, upgrade, volumes,
+    join_tokens, logs, metrics, migration, networks, nodes, policy, port_forward, resource_usage,
+    secret_contents, secrets_configs, services, swarm, swarm_backup, system, tasks, upgrade, volumes,
 };
 
 /// Parses the request target, and calls the matching handler.
@@ -64,6 +64,10 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("POST", ["skep", "ingress", "allow"]) => ingress::allow(api, call.request.into_body()).await,
         ("GET", ["skep", "swarm", "encrypt"]) => swarm::encryption(api).await,
         ("POST", ["skep", "swarm", "encrypt"]) => swarm::encrypt(api, call.request.into_body()).await,
+        ("GET", ["skep", "policy"]) => policy::list(api).await,
+        ("POST", ["skep", "networks", reference, "isolation"]) => {
+            policy::isolate(api, reference, call.request.into_body()).await
+        }
         ("GET", ["skep", "gateway"]) => gateway::show(api).await,
         (_, ["skep", "cron", rest @ ..]) => {
             cron::handle(api, method.as_str(), rest, call.request.into_body()).await

@@ -12,6 +12,7 @@ pub mod finding;
 pub mod ingress;
 pub mod metrics;
 pub mod net;
+pub mod policy;
 pub mod secrets;
 pub mod status;
 pub mod tokens;

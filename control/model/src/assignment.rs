@@ -24,6 +24,7 @@ use crate::copy_on_write::Shared;
 use crate::json::{Labels, StringEnum};
 use crate::manager_roster::ManagerId;
 use crate::network::IpamConfig;
+use crate::policy::{EGRESS_LABEL, WorkloadAssignment};
 use crate::time::{Nanos, Timestamp};
 
 /// The max size of a message between nodes, in bytes. The largest messages are Raft appends with many
@@ -326,6 +327,8 @@ pub struct ServiceAssignment {
     /// Aliases of the service on this network. An alias resolves like the service's name.
     #[prost(string, repeated, tag = "5")]
     pub aliases: Vec<String>,
+    #[prost(message, optional, tag = "6")]
+    pub workload: Option<WorkloadAssignment>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -357,6 +360,9 @@ pub struct EndpointAssignment {
     /// The networks for which the container acts as a router (`skep.network.sources`).
     #[prost(message, repeated, tag = "9")]
     pub sources: Vec<Address>,
+    /// The endpoint's owner, for network policy. `None` if the task's service was removed.
+    #[prost(message, optional, tag = "10")]
+    pub workload: Option<WorkloadAssignment>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -404,6 +410,9 @@ pub struct TaskAssignment {
     /// The client networks that may connect to the task's host-mode ports. If empty, all clients may connect.
     #[prost(message, repeated, tag = "16")]
     pub allowed: Vec<Address>,
+    /// The service's current network policy. `None` if the service was removed.
+    #[prost(message, optional, tag = "20")]
+    pub workload: Option<WorkloadAssignment>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -592,6 +601,18 @@ impl TaskAssignment {
             let name = name.to_ascii_uppercase();
             ["ALL", "NET_ADMIN"].contains(&name.trim_start_matches("CAP_"))
         })
+    }
+
+    /// Whether the task has name servers of its own, or networks whose names only Docker knows.
+    pub fn needs_docker_resolver(&self) -> bool {
+        let dns = self.spec.container.dns.as_ref();
+        dns.is_some_and(|dns| !dns.nameservers.is_empty()) || self.has_node_local_network()
+    }
+
+    /// Whether the task's DNS queries must leave through its own routes, because it may run a VPN. Egress rules
+    /// take precedence, if the service had any when the task was created.
+    pub fn routes_own_dns(&self) -> bool {
+        self.has_net_admin() && !self.service.labels.contains_key(EGRESS_LABEL)
     }
 
     pub fn network_ids(&self) -> BTreeSet<String> {

@@ -21,6 +21,7 @@ use crate::address::Address;
 use crate::cluster::ClusterSpec;
 use crate::cron::RunService;
 use crate::network::NetworkSpec;
+use crate::policy::IsolateNetwork;
 use crate::time::Timestamp;
 use crate::volume_replication::{PlanReplication, ReportLease, ReportReplication, SetReplicationInterval};
 
@@ -33,7 +34,7 @@ pub struct Command {
     pub now: Timestamp,
     #[prost(
         oneof = "Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 80"
     )]
     pub change: Option<Change>,
     /// The idempotency key, which distinguishes a retried command from a new command with the same content.
@@ -79,6 +80,8 @@ pub enum Change {
     CreateNetwork(CreateNetwork),
     #[prost(message, tag = "12")]
     RemoveNetwork(RemoveNetwork),
+    #[prost(message, tag = "80")]
+    IsolateNetwork(IsolateNetwork),
     #[prost(message, tag = "13")]
     PlanTasks(PlanTasks),
     #[prost(message, tag = "14")]

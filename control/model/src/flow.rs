@@ -16,7 +16,7 @@ pub struct Flow {
     pub node: String,
     pub from: FlowEnd,
     pub to: FlowEnd,
-    /// `tcp`, `udp`, `icmp`, or the number of another protocol.
+    /// `tcp`, `udp`, `icmp`, or the number of another protocol. `dns` for a refused query.
     pub protocol: String,
     /// Name of the overlay network; empty for published ports.
     pub network: String,
@@ -25,6 +25,11 @@ pub struct Flow {
     /// Whether the connection was refused because nothing listens on the port of `to`. The counted packets
     /// are then the refusals that `to` sent.
     pub refused: bool,
+    /// The rule of network policy that the packets violate, such as `skep.network.from of db`. If `dropped` is
+    /// empty, the rule is in audit mode.
+    pub rule: String,
+    /// Whether the packets open a TCP connection.
+    pub opens: bool,
     /// The number of packets, estimated from samples.
     pub packets: u64,
     pub bytes: u64,
@@ -36,6 +41,8 @@ pub struct Flow {
 pub struct FlowEnd {
     pub address: String,
     pub port: u16,
+    /// The external DNS name that resolved to `address`, or that a refused query asked for.
+    pub name: String,
     /// Name of the service that the task, virtual IP or published port belongs to.
     pub service: String,
     /// Name of the task, such as `web.3`, or of a plain container.

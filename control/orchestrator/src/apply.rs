@@ -96,6 +96,7 @@ impl ClusterState {
             Change::RemoveService(c) => service::remove(self, at, c),
             Change::CreateNetwork(c) => network::create(self, at, c),
             Change::RemoveNetwork(c) => network::remove(self, at, c),
+            Change::IsolateNetwork(c) => network::isolate(self, at, c),
             Change::PlanTasks(c) => task::plan(self, at, c),
             Change::ReportTasks(c) => task::report(self, at, c),
             Change::CreateAttachment(c) => attachment::create(self, at, c),

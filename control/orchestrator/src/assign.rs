@@ -22,7 +22,7 @@ use super::state::*;
 use crate::network::allow_list::AllowLists;
 use crate::network::encryption::{self, EncryptionPeers};
 use crate::network::port_limit::fill_dynamic;
-use crate::network::{affinity, container_routers, dns_zones, ingress_ipv6};
+use crate::network::{affinity, container_routers, dns_zones, ingress_ipv6, policy};
 use crate::volume::{backups, moves, replication};
 use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
@@ -108,6 +108,9 @@ pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) 
 /// state.
 fn common_assignments(state: &ClusterState) -> Assignments {
     let mut assignments = dns_zones::assignments(state);
+    for ports in policy::restricted_ports(state) {
+        assignments.put(ports);
+    }
     floating_ips(state)
         .into_iter()
         .for_each(|assignment| assignments.put(assignment));
@@ -358,6 +361,7 @@ fn service_assignments<'a>(
                 name: service.spec.name.clone(),
                 vips: vips.map(|v| v.address).collect(),
                 aliases: requested.aliases.clone(),
+                workload: Some(policy::public_workload(&service.spec)),
             }
         })
 }
@@ -376,6 +380,7 @@ fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignment> 
         return Vec::new();
     };
     let names = dns_names::task_dns_names(state, task);
+    let service = state.services.get(&task.service_id);
     let to_endpoint = |network: &NetworkAttachment| EndpointAssignment {
         id: task.id.clone(),
         network_id: network.network_id.clone(),
@@ -386,6 +391,7 @@ fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignment> 
         names: names.clone(),
         draining,
         resolves_early: task.status.resolves_early && is_starting(state, task),
+        workload: service.map(|service| policy::public_workload(&service.spec)),
     };
     task.networks
         .iter()
@@ -407,6 +413,7 @@ fn attachment_endpoint(state: &ClusterState, attachment: &Attachment) -> Option<
         names: attachment.names.iter().cloned().chain(short_id).collect(),
         draining: attachment.stopped,
         resolves_early: false,
+        workload: Some(policy::container_workload(attachment)),
     })
 }
 
@@ -450,6 +457,7 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<String
         }),
         runs_when_listening: service.is_some_and(|s| rollout::runs_when_listening(&s.spec)),
         generic: task.generic.clone(),
+        workload: service.map(|service| policy::local_workload(&service.spec)),
         default_log_driver: task.default_log_driver.clone(),
         allowed: match has_host_port {
             true => AllowLists::from_state(state).for_labels(labels),

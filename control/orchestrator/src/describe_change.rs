@@ -17,6 +17,7 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::RemoveService(c) => format!("remove service {}", c.id),
         Change::CreateNetwork(c) => format!("create network {}", c.spec.name),
         Change::RemoveNetwork(c) => format!("remove network {}", c.id),
+        Change::IsolateNetwork(c) => format!("change the isolation of network {}", c.id),
         Change::CreatePayload(c) => format!("create {} {}", kind_name(c.kind), c.spec.name),
         Change::UpdatePayload(c) => format!("update {} {}", kind_name(c.kind), c.id),
         Change::UpdateContent(c) => format!("update {} {}", kind_name(c.kind), c.id),

@@ -42,6 +42,7 @@ fn required_level(change: &Change) -> u32 {
         | Change::RemoveService(_)
         | Change::CreateNetwork(_)
         | Change::RemoveNetwork(_)
+        | Change::IsolateNetwork(_)
         | Change::PlanTasks(_)
         | Change::ReportTasks(_)
         | Change::CreateAttachment(_)

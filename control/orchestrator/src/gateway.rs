@@ -15,10 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::state::*;
-use host_names::{HostIndex, stack_of};
+use host_names::HostIndex;
+pub use host_names::stack_of;
 
 /// The gateway's image. The service that uses this image is the gateway. Nodes build the image themselves.
 pub const IMAGE: &str = "skep-own:gateway";
+/// The name of the gateway's service.
+pub const NAME: &str = "skep-gateway";
 /// A label of the gateway service that says whether Traefik labels need `traefik.enable=true`. If it is
 /// false, the gateway serves any service with router labels. The default is true, so removing the label
 /// exposes no service.

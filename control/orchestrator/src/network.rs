@@ -1,5 +1,5 @@
 //! The managers' rules for networks: published ports, floating IPs, encryption, connectivity between nodes,
-//! and DNS zones.
+//! network policy, and DNS zones.
 
 pub(crate) mod affinity;
 pub mod allow_list;
@@ -8,5 +8,6 @@ pub mod container_routers;
 pub mod dns_zones;
 pub mod encryption;
 pub mod ingress_ipv6;
+pub mod policy;
 pub mod port_limit;
 pub mod probe_key;

@@ -48,6 +48,8 @@ pub enum LookupResult {
     /// The name exists, but has no record of the queried type.
     NoData,
     NxDomain,
+    /// The client's egress rules do not allow the name.
+    Denied,
     /// The client is not in the table.
     Refused,
     /// The query must be forwarded to an upstream server.
@@ -62,16 +64,21 @@ pub fn lookup(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> L
     // An internal-only container may still use its `resolver`. That server is queried from inside the
     // container's network namespace, so the container gets no extra access.
     let may_forward = !client.internal_only || client.resolver.is_some();
+    let is_denied = client.egress.as_ref().is_some_and(|egress| match query {
+        TableQuery::Name { name, .. } => !egress.may_forward(name),
+        TableQuery::Reverse(_) => !egress.forwards_all,
+    });
     let found = match query {
         TableQuery::Name {
             kind: QueryKind::Other,
             ..
-        } if may_forward => None,
+        } if may_forward && !is_denied => None,
         TableQuery::Name { name, kind } => find_name(table, client, name, *kind, seed),
         TableQuery::Reverse(address) => find_address(table, client, *address),
     };
     match found {
         Some(result) => result,
+        None if may_forward && is_denied => LookupResult::Denied,
         None if may_forward => LookupResult::Forward,
         None => LookupResult::NxDomain,
     }
@@ -116,15 +123,20 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: QueryKind, seed: 
 
 /// Returns the name's addresses for this client, or `None` if the zone does not have the name.
 fn addresses_of(zone: &Zone, client: &Client, name: &str) -> Option<Vec<IpAddr>> {
-    let running = zone.names.get(name)?;
+    let all = zone.names.get(name)?;
+    let is_visible = |address: &IpAddr| zone.is_visible(address, client);
+    let running: Vec<IpAddr> = all.iter().copied().filter(is_visible).collect();
     let starting = zone
         .starting
         .get(name)
         .into_iter()
         .flatten()
         .filter(|task| running.is_empty() || task.service_id == client.service_id)
-        .map(|task| task.address);
-    Some(running.iter().copied().chain(starting).collect())
+        .map(|task| task.address)
+        .filter(is_visible);
+    let addresses: Vec<IpAddr> = running.iter().copied().chain(starting).collect();
+    // A name of another stack must not hide the same name on the client's next network.
+    (all.is_empty() || !addresses.is_empty()).then_some(addresses)
 }
 
 fn matches_kind(kind: QueryKind, address: &IpAddr) -> bool {
@@ -138,7 +150,10 @@ fn matches_kind(kind: QueryKind, address: &IpAddr) -> bool {
 
 fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<LookupResult> {
     zones(table, client).find_map(|zone| {
-        let name = zone.reverse.get(&address)?;
+        let name = zone
+            .reverse
+            .get(&address)
+            .filter(|_| zone.is_visible(&address, client))?;
         Some(LookupResult::Name(format!("{name}.{}", zone.name)))
     })
 }

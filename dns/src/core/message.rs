@@ -34,6 +34,8 @@ pub enum Action {
     Ignore,
     Reply(Vec<u8>),
     Forward(Request),
+    /// The client's egress rules do not allow the query.
+    Deny(Request),
 }
 
 /// A well-formed query with one question, and the size limit of its reply.
@@ -113,6 +115,7 @@ pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport
         LookupResult::NoData => Action::Reply(request.empty_reply(ResponseCode::NoError)),
         LookupResult::NxDomain => Action::Reply(request.empty_reply(ResponseCode::NXDomain)),
         LookupResult::Refused => Action::Reply(request.empty_reply(ResponseCode::Refused)),
+        LookupResult::Denied => Action::Deny(request),
         LookupResult::Forward => Action::Forward(request),
     }
 }
@@ -141,13 +144,19 @@ fn to_table_query(query: &Query) -> TableQuery {
         RecordType::MX => QueryKind::Mx,
         _ => QueryKind::Other,
     };
+    let name = name_text(query);
+    TableQuery::Name { name, kind }
+}
+
+/// The queried name without the final dot.
+pub(crate) fn name_text(query: &Query) -> String {
     // `to_ascii` escapes special bytes, including a dot within a label, so the text cannot match a different
     // name.
     let mut name = query.name().to_ascii();
     if name.ends_with('.') {
         name.pop();
     }
-    TableQuery::Name { name, kind }
+    name
 }
 
 impl Request {

@@ -42,6 +42,15 @@ const EXAMPLES: &[Example] = &[
         },
     },
     Example {
+        file: "network-policy.yml",
+        stack: "locked",
+        services: &[("locked_adminer", 1), ("locked_db", 1)],
+        check: |fixture| {
+            check_tcp_port(fixture, 8082)?;
+            check_peer(fixture, "locked_adminer", "http://db:5432/")
+        },
+    },
+    Example {
         file: "postgres.yml",
         stack: "shop",
         services: &[("shop_adminer", 1), ("shop_db", 1)],

@@ -11,6 +11,7 @@ mod fail_closed;
 mod fixture;
 mod load_balancer;
 mod networks;
+mod policy;
 mod routes;
 mod traefik_stacks;
 mod updates_under_load;
@@ -30,6 +31,7 @@ fn main() -> ExitCode {
         routes::TESTS,
         traefik_stacks::TESTS,
         networks::TESTS,
+        policy::TESTS,
         load_balancer::TESTS,
         dashboard_browser::TESTS,
         certificates::TESTS,

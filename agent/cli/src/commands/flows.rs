@@ -1,6 +1,8 @@
 //! `skep flows`: shows who talks to whom and which packets are dropped, as a table or line by line
 //! (`--follow`). `control/model/src/flow.rs` defines a flow.
 
+mod suggest;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,10 +15,13 @@ use skep_model::api::status::Status;
 use skep_model::{Flow, FlowEnd};
 use tokio::time::{Instant, timeout_at};
 
+use self::suggest::Suggestions;
 use super::tables::table;
 
 /// How long flows are collected without `--follow`.
 const SAMPLE_DURATION: Duration = Duration::from_secs(5);
+/// How long flows are collected with `--suggest`.
+const SUGGEST_DURATION: Duration = Duration::from_secs(60);
 const FORWARDED: &str = "forwarded";
 
 #[derive(Debug, clap::Args)]
@@ -24,13 +29,19 @@ pub struct Options {
     /// Stream connections as their packets arrive, until interrupted
     #[arg(short, long)]
     follow: bool,
+    /// Print the labels for network rules that allow the observed connections
+    #[arg(long, conflicts_with_all = ["follow", "node", "verdict", "output"])]
+    suggest: bool,
+    /// How long to observe, such as 10m [default: 5s, or 1m with --suggest]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration, conflicts_with = "follow")]
+    duration: Option<Duration>,
     /// Only what this service sends or receives
     #[arg(long)]
     service: Option<String>,
     /// Only what this node's containers send or receive, or what the node itself saw
     #[arg(long)]
     node: Option<String>,
-    /// Only dropped packets, only connections to ports without a listener, or only the rest
+    /// Only dropped packets, connections to ports without a listener, what a rule in audit mode would refuse, or the rest
     #[arg(long, value_enum)]
     verdict: Option<Verdict>,
     /// json: one connection on each line
@@ -43,12 +54,22 @@ enum Verdict {
     Forwarded,
     Dropped,
     Refused,
+    Audited,
+}
+
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    let nanos = skep_model::duration::parse(text).and_then(|nanos| u64::try_from(nanos).ok());
+    let nanos = nanos
+        .filter(|nanos| *nanos > 0)
+        .ok_or("expected a duration such as 30s or 10m")?;
+    Ok(Duration::from_nanos(nanos))
 }
 
 impl Verdict {
     fn from_flow(flow: &Flow) -> Self {
         match flow.dropped.as_str() {
             "" if flow.refused => Self::Refused,
+            "" if !flow.rule.is_empty() => Self::Audited,
             "" => Self::Forwarded,
             _ => Self::Dropped,
         }
@@ -72,7 +93,17 @@ impl Options {
 /// Fails if the agent is unreachable or rejects the request, or if there is no such service or node.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let mut lines = open(options).await?;
-    let deadline = Instant::now() + SAMPLE_DURATION;
+    let default = if options.suggest {
+        SUGGEST_DURATION
+    } else {
+        SAMPLE_DURATION
+    };
+    let duration = options.duration.unwrap_or(default);
+    if !options.follow && options.output == Format::Table {
+        say_error!("observing connections for {} seconds", duration.as_secs());
+    }
+    let deadline = Instant::now() + duration;
+    let mut suggestions = Suggestions::default();
     let mut totals = FlowTotals::default();
     loop {
         let line = match options.follow {
@@ -88,12 +119,15 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
             continue;
         }
         match (options.output, options.follow) {
+            _ if options.suggest => suggestions.add(&flow),
             (Format::Json, _) => say!("{}", String::from_utf8_lossy(&line)),
             (Format::Table, true) => say!("{}", format_flow(&flow)),
             (Format::Table, false) => totals.add(flow),
         }
     }
-    if options.output == Format::Table && !options.follow {
+    if options.suggest {
+        say!("{}", suggestions.format(options.service.as_deref()));
+    } else if options.output == Format::Table && !options.follow {
         say!("{}", totals.table());
     }
     Ok(())
@@ -118,9 +152,9 @@ async fn open(options: &Options) -> anyhow::Result<Lines> {
     follow("/skep/flows").await
 }
 
-/// The display name of a flow's endpoint: its task, else its service, else its address.
+/// The display name of a flow's endpoint: its task, service, DNS name or address.
 fn endpoint_name(end: &FlowEnd, with_port: bool) -> String {
-    let name = [&end.task, &end.service, &end.address]
+    let name = [&end.task, &end.service, &end.name, &end.address]
         .into_iter()
         .find(|name| !name.is_empty());
     let name = name.map_or("?", String::as_str);
@@ -139,6 +173,8 @@ fn verdict_text(flow: &Flow) -> String {
     match Verdict::from_flow(flow) {
         Verdict::Forwarded => FORWARDED.to_string(),
         Verdict::Refused => "refused: nobody listens on this port".to_string(),
+        Verdict::Audited => format!("audited: {} would refuse it", flow.rule),
+        Verdict::Dropped if !flow.rule.is_empty() => format!("dropped: not allowed by {}", flow.rule),
         Verdict::Dropped => {
             let mut reasons = DropReason::ALL.iter();
             let matched = reasons.find(|reason| format!("{reason:?}") == flow.dropped);
@@ -177,7 +213,7 @@ struct FlowTotals(BTreeMap<[String; 5], (u64, u64)>);
 impl FlowTotals {
     fn add(&mut self, flow: Flow) {
         // The higher port is usually the client's.
-        let is_reply = flow.from.port < flow.to.port;
+        let is_reply = !flow.opens && flow.from.port < flow.to.port;
         let network = match flow.network.as_str() {
             "" => "-".to_string(),
             name => name.to_string(),
@@ -196,7 +232,7 @@ impl FlowTotals {
 
     fn table(&self) -> String {
         if self.0.is_empty() {
-            return format!("no such packet in {} seconds", SAMPLE_DURATION.as_secs());
+            return "no such packet was seen".to_string();
         }
         let header = ["FROM", "TO", "PROTOCOL", "NETWORK", "PACKETS", "BYTES", "VERDICT"];
         let mut output = table(&header);
@@ -222,7 +258,7 @@ mod tests {
             port,
             service: service.to_string(),
             task: task.to_string(),
-            node: String::new(),
+            ..FlowEnd::default()
         };
         Flow {
             from: end("web", "web.1", port),
@@ -256,6 +292,8 @@ mod tests {
     fn options_choose() {
         let options = |service: &str, verdict| Options {
             follow: false,
+            suggest: false,
+            duration: None,
             service: Some(service.to_string()),
             node: None,
             verdict,

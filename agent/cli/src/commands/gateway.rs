@@ -15,6 +15,7 @@ use skep_docker::gateway_files::{PROGRAM, SOCKET};
 use skep_gateway::io::{supervisor, worker};
 use skep_host::logging::LogOptions;
 use skep_host::{say, say_error};
+use skep_orchestrator::gateway::NAME;
 use skep_orchestrator::gateway::{IMAGE, STRICT_LABEL};
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +32,6 @@ mod service;
 mod stats;
 mod status;
 
-const NAME: &str = "skep-gateway";
 /// The API path that lists the gateway's tasks whose desired state is running.
 const TASKS_PATH: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
 const EMAIL_LABEL: &str = "skep.gateway.email";

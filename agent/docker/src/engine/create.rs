@@ -231,7 +231,9 @@ fn host_config(
     });
     // DNS settings also apply on overlays, because queries for non-swarm names are forwarded to the Engine's
     // embedded resolver.
-    let dns = spec.dns.clone().unwrap_or_default();
+    let mut dns = spec.dns.clone().unwrap_or_default();
+    dns.nameservers
+        .extend(context.docker_upstream.map(|address| address.to_string()));
     let devices = devices::devices(spec, context)?;
     Ok(HostConfig {
         nano_cpus: above_zero(limits.nano_cpus),

@@ -73,6 +73,10 @@ pub async fn node(source: &Collector) -> node::NodeMetrics {
                 None
             }
         };
+        match network.violations().await {
+            Ok(violations) => facts.violations = violations,
+            Err(error) => tracing::debug!(error = %chain(&error), "the policy violations were not counted"),
+        }
         let counts = network.dns_counts();
         facts.dns_queries = Outcome::ALL
             .map(|outcome| (outcome.name(), counts.get(outcome)))

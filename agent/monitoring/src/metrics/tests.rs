@@ -108,6 +108,13 @@ fn a_node_says_this() {
             established: table,
             half_open: table,
         }),
+        violations: vec![skep_model::PolicyViolation {
+            from: "blog".to_string(),
+            to: "db".to_string(),
+            rule: skep_model::INGRESS_LABEL.to_string(),
+            is_audited: false,
+            packets: 2,
+        }],
         dns_queries: Outcome::ALL.map(|outcome| (outcome.name(), 1)).to_vec(),
         overlay: [Some(passed), None],
         active_floating_ips: vec![("192.0.2.100".to_string(), 1_700_000_000_500)],

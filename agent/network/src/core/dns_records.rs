@@ -11,15 +11,18 @@
 //! If none of the container's networks knows a name, the query goes to Docker's resolver inside the
 //! container. That resolver also knows the `--dns` servers and the names on the node's local networks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use skep_dns::{Client, ContainerResolver, StartingTask, Table, Zone};
+use skep_dns::{Client, ContainerResolver, Egress, StartingTask, Table, Zone};
 use skep_model::{
-    Address, Assignments, EndpointAssignment, NetworkAssignment, NetworkAttachment, ServiceAssignment,
-    TaskAssignment, TaskState,
+    Address, Assignments, EGRESS_LABEL, EndpointAssignment, NetworkAssignment, NetworkAttachment,
+    ServiceAssignment, TaskState, WorkloadAssignment,
 };
+
+use crate::core::policy::{self, Isolation};
 
 /// Docker's embedded resolver, in each container that is on a user-defined network.
 pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -61,6 +64,8 @@ struct Container<'a> {
     /// queries, they would bypass the container's tunnel and firewall.
     has_net_admin: bool,
     service_id: &'a str,
+    workload: Option<&'a WorkloadAssignment>,
+    had_egress_rules: bool,
     /// The aliases of `--link`, by network id. See [`Client::links`].
     links: BTreeMap<String, BTreeMap<String, String>>,
 }
@@ -75,8 +80,11 @@ impl<'a> TableBuilder<'a> {
         for task in tasks.filter(|task| task.observed_state <= TaskState::Running as i32) {
             let container = Container {
                 attachments: task.networks.iter().collect(),
-                uses_docker_resolver: has_nameservers(task) || task.has_node_local_network(),
-                has_net_admin: task.has_net_admin(),
+                uses_docker_resolver: task.needs_docker_resolver(),
+                has_net_admin: task.routes_own_dns(),
+                workload: task.workload.as_ref(),
+                // A removed service has no rules any more, but its tasks must stay confined.
+                had_egress_rules: task.service.labels.contains_key(EGRESS_LABEL),
                 service_id: &task.service_id,
                 links: BTreeMap::new(),
             };
@@ -95,6 +103,12 @@ impl<'a> TableBuilder<'a> {
             let container = containers.entry(container).or_default();
             container.attachments.push(&attachment.network);
             container.uses_docker_resolver = true;
+            let endpoint = assignments
+                .endpoints
+                .get(&format!("{}/{}", attachment.network.network_id, attachment.id));
+            container.workload = container
+                .workload
+                .or(endpoint.and_then(|endpoint| endpoint.workload.as_ref()));
             let links = attachment
                 .links
                 .iter()
@@ -148,6 +162,14 @@ impl<'a> TableBuilder<'a> {
                 zone.reverse.extend(records);
             }
         }
+        if let Some(isolation) = Isolation::of(network).filter(|isolation| !isolation.audit) {
+            let services = self.services.get(id).into_iter().flatten();
+            let services = services.map(|service| (&service.workload, &service.vips));
+            let endpoints = endpoints
+                .iter()
+                .map(|endpoint| (&endpoint.workload, &endpoint.addresses));
+            zone.audiences = audiences(&isolation, services.chain(endpoints));
+        }
         zone
     }
 
@@ -175,7 +197,15 @@ impl<'a> TableBuilder<'a> {
             if gateways.any(|gateway| gateway.service_id == container.service_id) {
                 networks.clear();
             }
+            let egress = match container.workload {
+                Some(workload) => policy::dns_egress(workload),
+                None => container.had_egress_rules.then(Egress::default),
+            };
+            // Under egress rules, the container itself may not reach the node's name servers.
+            let is_vpn = container.has_net_admin && !internal_only && egress.is_none();
             let client = Client {
+                identities: container.workload.map(policy::identities).unwrap_or_default(),
+                egress: egress.map(Arc::new),
                 networks: networks
                     .iter()
                     .filter(|network| !network.ingress && !network.is_node_local())
@@ -185,7 +215,7 @@ impl<'a> TableBuilder<'a> {
                 service_id: container.service_id.to_string(),
                 links: container.links.clone(),
                 resolver: namespace
-                    .filter(|_| container.uses_docker_resolver || (container.has_net_admin && !internal_only))
+                    .filter(|_| container.uses_docker_resolver || is_vpn)
                     .map(|namespace| ContainerResolver {
                         namespace: namespace.clone(),
                         address: SocketAddr::new(DOCKER_RESOLVER.into(), DNS_PORT),
@@ -196,6 +226,25 @@ impl<'a> TableBuilder<'a> {
         }
         clients
     }
+}
+
+/// Lists who may see each address on an isolated network.
+fn audiences<'a>(
+    isolation: &Isolation,
+    owners: impl Iterator<Item = (&'a Option<WorkloadAssignment>, &'a Vec<Address>)>,
+) -> BTreeMap<IpAddr, Arc<BTreeSet<u64>>> {
+    let mut by_name: BTreeMap<&str, Arc<BTreeSet<u64>>> = BTreeMap::new();
+    let mut audiences = BTreeMap::new();
+    for (workload, addresses) in owners {
+        let audience = workload.as_ref().map_or_else(Arc::default, |workload| {
+            let cached = by_name.entry(&workload.name);
+            cached
+                .or_insert_with(|| Arc::new(isolation.audience(workload)))
+                .clone()
+        });
+        audiences.extend(addresses.iter().map(|address| (address.ip(), audience.clone())));
+    }
+    audiences
 }
 
 fn add_service(zone: &mut Zone, service: &ServiceAssignment, tasks: &[&EndpointAssignment]) {
@@ -233,11 +282,6 @@ fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointAssignment])
 /// The form in which the table stores a name.
 fn key(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
-}
-
-fn has_nameservers(task: &TaskAssignment) -> bool {
-    let dns = task.spec.container.dns.as_ref();
-    dns.is_some_and(|dns| !dns.nameservers.is_empty())
 }
 
 /// Adds a name, even without addresses: the name of a service without tasks still belongs to the swarm, and

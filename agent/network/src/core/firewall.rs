@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use skep_ebpf_loader::{
-    GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, Tables, placeholders, published,
+    GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, REPLY_ONLY_MARK, Tables, placeholders,
+    published,
 };
 
 use crate::core::bridges::first_alias;
@@ -99,6 +100,7 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 ///   of all containers.
 /// - No container reaches the node's loopback, and no other host reaches a port that is published there.
 /// - Connections into an overlay can be opened from outside only through a published port.
+/// - A container with egress rules can only reply on its host-mode ports (see [`REPLY_ONLY_MARK`]).
 /// - VXLAN packets between nodes bypass conntrack, which would take more time than the VXLAN device itself.
 /// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
 /// - No container reaches another node's VXLAN device. The container's packets would have this node's address
@@ -139,6 +141,12 @@ table inet {TABLE} {{
 \t\tip daddr {node} udp dport {data_path_port} notrack accept
 \t\tmeta nfproto ipv6 udp dport {data_path_port} fib daddr type local notrack accept
 \t\tiifgroup {group} ip daddr 127.0.0.0/8 counter drop
+\t}}
+\tchain skep_reply_only {{
+\t\t# Runs after conntrack.
+\t\ttype filter hook prerouting priority mangle - 1; policy accept;
+\t\tmeta mark {REPLY_ONLY_MARK:#x} ct direction reply meta mark set 0
+\t\tmeta mark {REPLY_ONLY_MARK:#x} counter drop
 \t}}
 \tchain skep_tunnel {{
 \t\ttype filter hook output priority raw; policy accept;

@@ -6,20 +6,37 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
 
-use skep_ebpf_loader::FlowSample;
+use skep_ebpf_loader::{DropReason, FlowSample};
 use skep_model::{Assignments, Flow, FlowEnd, NetworkAssignment, PublishMode, Timestamp, parse_ip};
 use skep_orchestrator::network::ingress_ipv6::dual_stack;
 
 use crate::core::driver_records::ConnectedEndpoint;
+use crate::core::policy::rule_label;
 use crate::core::ports::protocol_of;
 
 /// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not
 /// counted.
 const MAX_FLOWS_PER_BATCH: usize = 8192;
 
-/// The packets and bytes since the last batch, by connection.
+/// The maximum number of external addresses whose names are remembered.
+const MAX_NAMES: usize = 8192;
+
+/// The outcome of a container's query for an external name.
+#[derive(Clone, Debug)]
+pub enum DnsEvent {
+    Resolved { name: String, addresses: Vec<IpAddr> },
+    Denied { client: IpAddr, name: String },
+}
+
 #[derive(Debug, Default)]
-pub struct FlowAggregator(BTreeMap<FlowSample, (u64, u64)>);
+pub struct FlowAggregator {
+    /// The packets and bytes since the last batch, by connection.
+    samples: BTreeMap<FlowSample, (u64, u64)>,
+    /// The number of denied queries since the last batch, by client and name.
+    denied: BTreeMap<(IpAddr, String), u64>,
+    /// The name that last resolved to each external address.
+    names: BTreeMap<IpAddr, String>,
+}
 
 impl FlowAggregator {
     pub fn add(&mut self, mut sample: FlowSample) {
@@ -29,16 +46,29 @@ impl FlowAggregator {
         }
         let packets = take(&mut sample.packets);
         let bytes = take(&mut sample.bytes);
-        if self.0.len() >= MAX_FLOWS_PER_BATCH && !self.0.contains_key(&sample) {
+        if self.samples.len() >= MAX_FLOWS_PER_BATCH && !self.samples.contains_key(&sample) {
             return;
         }
-        let sum = self.0.entry(sample).or_default();
+        let sum = self.samples.entry(sample).or_default();
         sum.0 += packets;
         sum.1 += bytes;
     }
 
+    pub fn add_dns(&mut self, event: DnsEvent) {
+        match event {
+            DnsEvent::Resolved { name, addresses } => {
+                if self.names.len() >= MAX_NAMES {
+                    self.names.clear();
+                }
+                self.names
+                    .extend(addresses.into_iter().map(|address| (address, name.clone())));
+            }
+            DnsEvent::Denied { client, name } => *self.denied.entry((client, name)).or_default() += 1,
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.samples.is_empty() && self.denied.is_empty()
     }
 
     /// Returns the totals as flows with names, and resets them.
@@ -58,7 +88,26 @@ impl FlowAggregator {
             bytes,
             ..names.flow(&sample)
         };
-        take(&mut self.0).into_iter().map(flow).collect()
+        let mut flows: Vec<Flow> = take(&mut self.samples).into_iter().map(flow).collect();
+        for to in flows.iter_mut().map(|flow| &mut flow.to) {
+            let name = to
+                .address
+                .parse()
+                .ok()
+                .and_then(|address| self.names.get(&address));
+            to.name = name.cloned().unwrap_or_default();
+        }
+        flows.extend(
+            take(&mut self.denied)
+                .into_iter()
+                .map(|((client, name), packets)| Flow {
+                    at,
+                    node: node.clone(),
+                    packets,
+                    ..names.denied_query(client, name)
+                }),
+        );
+        flows
     }
 }
 
@@ -185,7 +234,7 @@ impl<'a> NameIndex<'a> {
         };
         let vni = if sample.network == 0 { vni } else { sample.network };
         let network = self.networks.get(&vni).copied();
-        let (from, to) = match sample.endpoints {
+        let (from, mut to) = match sample.endpoints {
             Some((source, destination)) => {
                 let from = self.sender(network, source, sample.entry);
                 let to = self.receiver(network, sample, destination, from.task.is_empty());
@@ -200,7 +249,16 @@ impl<'a> NameIndex<'a> {
                 (from.unwrap_or_default(), FlowEnd::default())
             }
         };
+        if sample.dropped == Some(DropReason::RestrictedPort) {
+            let service = self.published.get(&(sample.protocol, to.port));
+            to.service = service.map_or_else(String::new, ToString::to_string);
+        }
+        let violated = sample.dropped.or(sample.audited);
         Flow {
+            rule: violated
+                .map(|reason| rule_text(reason, &from, &to, network))
+                .unwrap_or_default(),
+            opens: sample.opens,
             from,
             to,
             protocol: protocol_label(sample.protocol),
@@ -211,6 +269,30 @@ impl<'a> NameIndex<'a> {
                 .dropped
                 .map_or_else(String::new, |reason| format!("{reason:?}")),
             refused: sample.refuses,
+            ..Flow::default()
+        }
+    }
+
+    fn denied_query(&self, client: IpAddr, name: String) -> Flow {
+        let vni = self
+            .interfaces
+            .values()
+            .find(|(address, _)| *address == client)
+            .map(|(_, vni)| vni);
+        let from = self.flow_end(
+            vni.and_then(|vni| self.networks.get(vni)).copied(),
+            (client, 0).into(),
+        );
+        let to = FlowEnd {
+            name,
+            ..FlowEnd::default()
+        };
+        Flow {
+            rule: rule_text(DropReason::EgressRule, &from, &to, None),
+            from,
+            to,
+            protocol: "dns".to_string(),
+            dropped: format!("{:?}", DropReason::EgressRule),
             ..Flow::default()
         }
     }
@@ -282,10 +364,35 @@ impl<'a> NameIndex<'a> {
         FlowEnd {
             address: at.ip().to_string(),
             port: at.port(),
+            name: String::new(),
             service: owner.service,
             task: owner.task,
             node: owner.node,
         }
+    }
+}
+
+/// Names the rule that causes the drop reason, such as `skep.network.from of db`. Empty for other reasons.
+fn rule_text(
+    reason: DropReason,
+    from: &FlowEnd,
+    to: &FlowEnd,
+    network: Option<&NetworkAssignment>,
+) -> String {
+    let Some(label) = rule_label(reason) else {
+        return String::new();
+    };
+    let owner = match reason {
+        DropReason::Isolated => network
+            .filter(|network| !network.ingress)
+            .map_or("", |network| &network.name),
+        DropReason::EgressRule => &from.service,
+        _ => &to.service,
+    };
+    if owner.is_empty() {
+        label.to_string()
+    } else {
+        format!("{label} of {owner}")
     }
 }
 

@@ -28,7 +28,7 @@ use crate::core::floating_ips::{self, Placements};
 use crate::core::links::network_mtu;
 use crate::core::ports::{Port, protocol_of};
 use crate::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
-use crate::core::{allow_lists, peer_addresses, router_containers};
+use crate::core::{allow_lists, peer_addresses, policy, router_containers};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
@@ -128,6 +128,7 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     built.tables.nodes = node_entries(inputs);
     built.tables.endpoints = endpoint_entries(inputs, &networks);
     built.tables.routers = router_containers::entries(inputs.assignments, &mut built.problems);
+    built.tables.policy = policy::compile(inputs.assignments, inputs.locals);
     built.tables.services = service_entries(inputs, &networks);
     for published in inputs.assignments.published.values() {
         add_published_ports(inputs, published, &mut built);

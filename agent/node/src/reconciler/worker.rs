@@ -322,6 +322,11 @@ impl Worker {
         let dir = self.files.directory(&task.id);
         let files = in_place(|| etc_files::create(&dir, task, &desired.assignments, self.engine.remap()));
         context.etc_files = files.map_err(|error| rejected(chain(&error)))?;
+        // A container can query Docker's resolver directly. By default, that resolver may forward from the
+        // host's namespace, where egress rules do not apply.
+        if !task.needs_docker_resolver() && !task.routes_own_dns() {
+            context.docker_upstream = Some(skep_network::core::constants::RESOLVER);
+        }
         Ok(context)
     }
 

@@ -58,7 +58,12 @@ impl Traffic {
         // Saturate, because these numbers come from other nodes and may be arbitrarily large.
         edge.bytes = edge.bytes.saturating_add(flow.bytes);
         if !flow.dropped.is_empty() {
-            let packets = edge.dropped.entry(flow.dropped).or_default();
+            let reason = if flow.rule.is_empty() {
+                flow.dropped
+            } else {
+                flow.rule
+            };
+            let packets = edge.dropped.entry(reason).or_default();
             *packets = packets.saturating_add(flow.packets);
         }
     }

@@ -15,6 +15,7 @@ use super::{
     PeerAssignment, PublishedServiceAssignment, ServiceAssignment, ServiceDnsAssignment, SwarmAssignment,
     TaskAssignment, ZoneAssignment,
 };
+use crate::policy::RestrictedPortsAssignment;
 use crate::secret_config::{PayloadAssignment, payload_key};
 use crate::volume_backup::{RepositoryAssignment, VolumeJobAssignment};
 use crate::volume_move::MoveAssignment;
@@ -167,6 +168,8 @@ items! {
     zones: ZoneAssignment = "16", |zone| zone.name.clone();
     /// Services that have names in the DNS zones. Empty while there is no zone.
     named: ServiceDnsAssignment = "17", |service| service.service_id.clone();
+    /// The published ports with an allow list. Empty while the swarm has no network policy.
+    restricted_ports: RestrictedPortsAssignment = "22", |service| service.service_id.clone();
     /// Moves of volumes from or to this node.
     moves: MoveAssignment = "30", |of| of.id.clone();
     /// The backups, restores and other volume jobs that this node should run now.

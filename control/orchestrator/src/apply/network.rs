@@ -15,6 +15,7 @@ use super::task;
 use crate::errors::{duplicate, failed_precondition, invalid, not_found, refuse};
 use crate::gateway::is_gateway_task;
 use crate::ipam::{self, Family};
+use crate::network::policy;
 use crate::state::*;
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNetwork) -> ApplyResult {
@@ -31,6 +32,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNetwork) -> 
             format!("ingress network ({}) is already present", present.id),
         ));
     }
+    policy::check_network(&c.spec)?;
     let (ipam, vni) = if c.spec.is_node_local() {
         (Vec::new(), 0)
     } else {
@@ -50,6 +52,19 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNetwork) -> 
         vni,
         ipam,
     };
+    state.networks.insert(c.id.clone(), Arc::new(network));
+    Ok(Applied::default())
+}
+
+pub fn isolate(state: &mut ClusterState, at: ApplyContext, c: &IsolateNetwork) -> ApplyResult {
+    let old = state
+        .networks
+        .get(&c.id)
+        .ok_or_else(|| not_found("network", &c.id))?;
+    let mut network = Network::clone(old);
+    policy::set_isolation(&mut network.spec.labels, c.isolation.as_ref());
+    policy::check_network(&network.spec)?;
+    at.touch(&mut network.meta);
     state.networks.insert(c.id.clone(), Arc::new(network));
     Ok(Applied::default())
 }

@@ -16,6 +16,7 @@ use crate::errors::{failed_precondition, invalid, name_conflict, not_found, refu
 use crate::floating_ip::{address_of, scope_of};
 use crate::gateway::{self, name_bindings};
 use crate::ipam::{self, AddressAllocator, Family};
+use crate::network::policy;
 use crate::network::port_limit::check_port_limit;
 use crate::secret_config::{check_references, revisions};
 use crate::state::*;
@@ -33,6 +34,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
     }
     cron::check_service(state, &c.spec)?;
     check_networks(state, &c.spec)?;
+    policy::check_service(state, &c.spec)?;
     floating_ip::check_labels(state, &c.spec, None)?;
     check_port_conflicts(state, &c.spec, "")?;
     check_port_limit(state, &c.spec, "")?;
@@ -139,6 +141,7 @@ fn with_spec(
 ) -> Result<Service, Rejection> {
     cron::check_service(state, &spec)?;
     check_networks(state, &spec)?;
+    policy::check_service(state, &spec)?;
     floating_ip::check_labels(state, &spec, Some(&old.spec))?;
     check_port_conflicts(state, &spec, &old.id)?;
     check_port_limit(state, &spec, &old.id)?;

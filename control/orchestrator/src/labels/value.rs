@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use skep_model::{Nanos, duration, parse_ip};
 
 use crate::cron_schedule::{Schedule, find_zone};
+use crate::network::policy::rules;
 use crate::{constraint, devices};
 
 /// The max number of networks in one label.
@@ -26,6 +27,10 @@ pub enum Type {
     Address,
     Addresses,
     Networks,
+    /// See [`rules`].
+    IngressRules,
+    EgressRules,
+    ServiceNames,
     /// Placement constraints, separated by commas.
     Constraints,
     /// Device paths and CDI names, separated by commas.
@@ -47,6 +52,9 @@ impl Type {
             Type::Address => parse_ip(text).is_some(),
             Type::Addresses => text.split(',').all(|part| part.trim().parse::<IpAddr>().is_ok()),
             Type::Networks => return parse_networks(text).map(drop),
+            Type::IngressRules => return rules::parse_ingress(text).map(drop),
+            Type::EgressRules => return rules::parse_egress(text).map(drop),
+            Type::ServiceNames => return rules::check_service_names(text),
             Type::Constraints => return constraint::parse_list(text).map(drop),
             Type::Devices => return devices::parse(text).map(drop),
             Type::Schedule => return Schedule::parse(text, "").map(drop),
@@ -80,6 +88,9 @@ impl Type {
             Type::Address => "an address such as 192.168.50.100",
             Type::Addresses => "addresses such as 203.0.113.7,2001:db8::7",
             Type::Networks => "networks such as 10.0.0.0/8,192.168.1.7",
+            Type::IngressRules => "clients such as web,worker:5432,stack/shop",
+            Type::EgressRules => "destinations such as internet,10.0.0.0/8:5432,api.example.com:443",
+            Type::ServiceNames => "names of services, separated by commas",
             Type::Constraints => "constraints such as node.labels.zone!=dmz, separated by commas",
             Type::Devices => "devices such as /dev/ttyUSB0:/dev/zigbee:rw,nvidia.com/gpu=all",
             Type::Schedule => "a schedule",

@@ -236,7 +236,7 @@ proptest! {
                 prop_assert!(!udp || reply.len() <= usize::from(UDP_PAYLOAD));
                 prop_assert!(Message::from_vec(&reply).is_ok());
             }
-            Action::Forward(request) => {
+            Action::Forward(request) | Action::Deny(request) => {
                 let question = request.for_upstream(1, request.query().name().clone());
                 prop_assert!(question.to_vec().is_ok());
                 let failure = request.empty_reply(ResponseCode::ServFail);

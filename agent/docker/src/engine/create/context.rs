@@ -18,6 +18,8 @@ pub struct NodeContext {
     pub sockets: Sockets,
     /// Generated files to mount over /etc/resolv.conf and /etc/hosts.
     pub etc_files: Vec<FileMount>,
+    /// The name server to which Docker's resolver forwards, instead of the host's servers.
+    pub docker_upstream: Option<std::net::Ipv4Addr>,
     /// The task's secrets and configs.
     pub files: Vec<FileMount>,
     /// The Engine network for each of the task's networks, in the task's order. If the list is empty, the

@@ -3,7 +3,7 @@
 
 use skep_ebpf_loader::FlowUsage;
 use skep_host::core::prometheus::{TextEncoder, seconds};
-use skep_model::NodeUsageStats;
+use skep_model::{NodeUsageStats, PolicyViolation};
 
 use super::usage::Usage;
 use crate::stats::core::InterfaceStats;
@@ -29,6 +29,7 @@ pub struct ProcessStats {
 pub struct NodeMetrics {
     pub usage: NodeUsageStats,
     pub flows: Option<FlowUsage>,
+    pub violations: Vec<PolicyViolation>,
     /// The number of DNS queries, by outcome.
     pub dns_queries: Vec<(&'static str, u64)>,
     /// Traffic between the nodes: unencrypted, then encrypted.
@@ -204,6 +205,20 @@ fn network(text: &mut TextEncoder, facts: &NodeMetrics) {
     let mut drops = text.counter("skep_dropped_packets_total", help);
     for (reason, packets) in &facts.usage.drops {
         drops.add(&[("reason", reason)], packets);
+    }
+    let help = "Packets of this node's containers that violated a network rule.";
+    let mut violations = text.counter("skep_network_policy_violations_total", help);
+    for violation in &facts.violations {
+        let action = if violation.is_audited {
+            "audited"
+        } else {
+            "refused"
+        };
+        let PolicyViolation { from, to, rule, .. } = violation;
+        violations.add(
+            &[("from", from), ("to", to), ("rule", rule), ("action", action)],
+            violation.packets,
+        );
     }
     let flows = facts.flows.iter();
     let tables = flows.flat_map(|flows| [("established", flows.established), ("half_open", flows.half_open)]);

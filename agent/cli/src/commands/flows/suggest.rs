@@ -1,0 +1,189 @@
+//! `skep flows --suggest`: derives the labels of network policy from observed connections.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use skep_ebpf_loader::is_public;
+use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL};
+use skep_orchestrator::gateway;
+use skep_orchestrator::network::policy::AUDIT_LABEL;
+use skep_orchestrator::network::policy::rules::{MAX_PORT_RANGES, NONE};
+
+/// The first port that Linux gives to clients by default.
+const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+
+/// The ports of each peer. A port is `None` for a protocol without ports.
+type Peers = BTreeMap<String, BTreeSet<Option<String>>>;
+
+/// The observed peers, by service name.
+#[derive(Default)]
+pub struct Suggestions(BTreeMap<String, Observed>);
+
+#[derive(Default)]
+struct Observed {
+    clients: Peers,
+    destinations: Peers,
+}
+
+impl Suggestions {
+    /// Adds a flow if it leads from a container to a server that accepted it.
+    pub fn add(&mut self, flow: &Flow) {
+        let Flow { from, to, .. } = flow;
+        if !flow.dropped.is_empty() || flow.refused || !is_request(flow) {
+            return;
+        }
+        let port = match flow.protocol.as_str() {
+            "tcp" => Some(format!("{}/tcp", to.port)),
+            "udp" => Some(format!("{}/udp", to.port)),
+            _ => None,
+        };
+        for service in [&from.service, &to.service]
+            .into_iter()
+            .filter(|name| !name.is_empty())
+        {
+            self.0.entry(service.clone()).or_default();
+        }
+        let Some(client) = container_name(from) else {
+            return;
+        };
+        if let Some(destination) = destination(to) {
+            if let Some(observed) = self.0.get_mut(&from.service) {
+                observed.destinations.entry(destination).or_default().insert(port);
+            }
+        } else if let Some(observed) = self.0.get_mut(&to.service)
+            && ![to.service.as_str(), gateway::NAME].contains(&client.as_str())
+        {
+            observed.clients.entry(client).or_default().insert(port);
+        }
+    }
+
+    /// Formats the labels for a stack file, for all services or only for `service`. They are in audit mode,
+    /// because a rare connection may not have occurred.
+    pub fn format(&self, service: Option<&str>) -> String {
+        let chosen = self
+            .0
+            .iter()
+            .filter(|(name, _)| service.is_none_or(|service| service == *name));
+        let blocks = chosen.filter(|(name, _)| *name != gateway::NAME).map(|(name, observed)| {
+            let from = label_value(&observed.clients);
+            let out = label_value(&observed.destinations);
+            format!(
+                "# {name}\ndeploy:\n  labels:\n    {INGRESS_LABEL}: \"{from}\"\n    {EGRESS_LABEL}: \"{out}\"\n    {AUDIT_LABEL}: \"true\""
+            )
+        });
+        let blocks: Vec<String> = blocks.collect();
+        match blocks.is_empty() {
+            true => "# no connection of a service was seen".to_string(),
+            false => blocks.join("\n\n"),
+        }
+    }
+}
+
+/// Whether the packets go from the client to the server. Only the ports show this for a connection that was
+/// already open.
+fn is_request(flow: &Flow) -> bool {
+    flow.opens || (flow.from.port >= FIRST_EPHEMERAL_PORT && flow.to.port < FIRST_EPHEMERAL_PORT)
+}
+
+/// The name by which a rule refers to the container, or `None` if the end is not a container.
+fn container_name(end: &FlowEnd) -> Option<String> {
+    match (end.service.as_str(), end.task.as_str()) {
+        ("", "") => None,
+        ("", container) => Some(format!("container/{container}")),
+        (service, _) => Some(service.to_string()),
+    }
+}
+
+/// The entry of an egress rule for this end. `None` for containers and the node's DNS server, which need no
+/// such rule.
+fn destination(end: &FlowEnd) -> Option<String> {
+    if let Some(name) = container_name(end) {
+        return (name == gateway::NAME).then_some(name);
+    }
+    let address: IpAddr = end.address.parse().ok()?;
+    if end.port == 53 && matches!(address, IpAddr::V4(address) if address.is_link_local()) {
+        return None;
+    }
+    Some(match end.name.as_str() {
+        name if name.contains('.') => name.to_string(),
+        // The name was resolved before the observation began, and its addresses may change.
+        _ if is_public(address) && end.node.is_empty() => "internet".to_string(),
+        _ => address.to_string(),
+    })
+}
+
+fn label_value(peers: &Peers) -> String {
+    let ports: BTreeSet<_> = peers.values().flatten().collect();
+    let mut entries = Vec::new();
+    for (peer, peer_ports) in peers {
+        if peer_ports.contains(&None) || ports.len() > MAX_PORT_RANGES {
+            entries.push(peer.clone());
+            continue;
+        }
+        let peer = if peer.contains(':') {
+            &format!("[{peer}]")
+        } else {
+            peer
+        };
+        entries.extend(peer_ports.iter().flatten().map(|port| format!("{peer}:{port}")));
+    }
+    if entries.is_empty() {
+        NONE.to_string()
+    } else {
+        entries.join(",")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_orchestrator::network::policy::rules::{parse_egress, parse_ingress};
+
+    use super::*;
+
+    fn end(service: &str, address: &str, port: u16) -> FlowEnd {
+        FlowEnd {
+            service: service.to_string(),
+            address: address.to_string(),
+            port,
+            ..FlowEnd::default()
+        }
+    }
+
+    #[test]
+    fn requests_become_valid_labels() {
+        let web = end("web", "10.0.1.2", 40_000);
+        let db = end("db", "10.0.1.3", 5432);
+        let api = FlowEnd {
+            name: "api.example.com".to_string(),
+            ..end("", "203.0.113.7", 443)
+        };
+        let mut suggestions = Suggestions::default();
+        for (from, to, dropped) in [
+            (&web, &db, ""),
+            (&db, &web, ""),
+            (&web, &api, ""),
+            (&web, &end("", "203.0.113.8", 80), ""),
+            (&web, &end("", "fd00::7", 25), ""),
+            (&web, &end("", "169.254.1.53", 53), ""),
+            (&end("blog", "10.0.1.4", 40_000), &db, "IngressRule"),
+        ] {
+            suggestions.add(&Flow {
+                from: from.clone(),
+                to: to.clone(),
+                protocol: "tcp".to_string(),
+                dropped: dropped.to_string(),
+                ..Flow::default()
+            });
+        }
+        let from = label_value(&suggestions.0["db"].clients);
+        let out = label_value(&suggestions.0["web"].destinations);
+        assert_eq!(from, "web:5432/tcp");
+        assert_eq!(out, "api.example.com:443/tcp,[fd00::7]:25/tcp,internet:80/tcp");
+        assert!(parse_ingress(&from).is_ok() && parse_egress(&out).is_ok());
+        assert!(
+            suggestions
+                .format(Some("web"))
+                .contains("skep.network.from: \"none\"")
+        );
+    }
+}

@@ -1,0 +1,40 @@
+//! Lists the rules of network policy, and changes the isolation of a network.
+
+use hyper::body::Incoming;
+use skep_model::api::policy::{PolicyList, SetIsolation};
+use skep_model::{Change, IsolateNetwork};
+use skep_orchestrator::network::policy;
+
+use crate::Api;
+use crate::core::find;
+use crate::response::{ApiResult, ok, read_skep_json};
+
+/// `GET /skep/policy`.
+pub async fn list(api: &Api) -> ApiResult {
+    let (_, state) = api.fresh_state().await?;
+    ok(&PolicyList {
+        rules: policy::list(&state),
+    })
+}
+
+/// `POST /skep/networks/NAME/isolation`. Responds with the resulting isolation.
+pub async fn isolate(api: &Api, reference: &str, body: Incoming) -> ApiResult {
+    let mut request: SetIsolation = read_skep_json(body).await?;
+    let (manager, state) = api.fresh_state().await?;
+    let network = find::network(&state, reference)?;
+    if let Some(isolation) = &mut request.isolation {
+        // A misspelled or forgotten proxy would cut off all sites behind it.
+        for proxy in &mut isolation.proxies {
+            *proxy = find::service(&state, proxy)?.spec.name.clone();
+        }
+        if let Some(current) = policy::isolation(&network.spec.labels).filter(|_| request.keep_proxies) {
+            isolation.proxies = current.proxies;
+        }
+    }
+    let change = IsolateNetwork {
+        id: network.id.clone(),
+        isolation: request.isolation.clone(),
+    };
+    manager.propose(Change::IsolateNetwork(change)).await?;
+    ok(&request)
+}

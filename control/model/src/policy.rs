@@ -1,0 +1,90 @@
+//! Network policy as it is stored and sent to nodes. `control/orchestrator/src/network/policy.rs` reads the
+//! labels, and `agent/network/src/core/policy.rs` compiles them for the data plane.
+
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use crate::address::Address;
+use crate::spec::PortConfig;
+
+/// The service label that lists who may connect to the service.
+pub const INGRESS_LABEL: &str = "skep.network.from";
+/// The service label that lists where the service may connect outside its networks.
+pub const EGRESS_LABEL: &str = "skep.network.out";
+
+/// The service or plain container that owns an endpoint, and its rules.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct WorkloadAssignment {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The name of the stack. Empty outside of a stack.
+    #[prost(string, tag = "2")]
+    pub stack: String,
+    #[prost(bool, tag = "3")]
+    pub is_gateway: bool,
+    /// The value of [`INGRESS_LABEL`].
+    #[prost(string, optional, tag = "4")]
+    pub ingress: Option<String>,
+    /// The value of [`EGRESS_LABEL`]. Only a task's own node gets it.
+    #[prost(string, optional, tag = "5")]
+    pub egress: Option<String>,
+    /// Whether violations of the rules are only reported.
+    #[prost(bool, tag = "6")]
+    pub audit: bool,
+    /// Whether `name` is that of a plain container, not of a service.
+    #[prost(bool, tag = "7")]
+    pub is_container: bool,
+}
+
+/// The published ports of a service that has an allow list. Nodes get these only if the swarm has any policy.
+#[derive(Clone, PartialEq, Message)]
+pub struct RestrictedPortsAssignment {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    /// The ports of both publish modes.
+    #[prost(message, repeated, tag = "2")]
+    pub ports: Vec<PortConfig>,
+    /// See [`crate::PublishedServiceAssignment::floating_ip`].
+    #[prost(message, optional, tag = "3")]
+    pub floating_ip: Option<Address>,
+    /// Whether ingress rules or isolation protect the service. If so, the ports are closed to all containers
+    /// on overlay networks. Otherwise, they are closed only to confined containers.
+    #[prost(bool, tag = "4")]
+    pub is_protected: bool,
+}
+
+/// The isolation of a network: a stack reaches only its own services there.
+#[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct NetworkIsolation {
+    /// The names of the services that may connect to all stacks, besides the gateway.
+    #[prost(string, repeated, tag = "1")]
+    pub proxies: Vec<String>,
+    /// Whether violations are only reported.
+    #[prost(bool, tag = "2")]
+    pub audit: bool,
+}
+
+/// The command that changes a network's isolation. `None` turns it off.
+#[derive(Clone, PartialEq, Message)]
+pub struct IsolateNetwork {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(message, optional, tag = "2")]
+    pub isolation: Option<NetworkIsolation>,
+}
+
+/// The number of packets on one node that violated a rule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PolicyViolation {
+    /// The service or plain container that opened the connection.
+    pub from: String,
+    /// The service or plain container that was called. Empty for a destination outside the network.
+    pub to: String,
+    /// The label that has the rule.
+    pub rule: String,
+    /// Whether the packets were forwarded, because the rule is in audit mode.
+    pub is_audited: bool,
+    pub packets: u64,
+}

@@ -1,0 +1,245 @@
+//! Reads and validates the labels of network policy, and builds the policy's assignments. `policy/rules.rs`
+//! has the syntax of rules, and `docs/guides/network-policy.md` their meaning.
+
+pub mod rules;
+#[cfg(test)]
+mod tests;
+
+use skep_model::api::policy::PolicyEntry;
+use skep_model::*;
+
+use crate::errors::{failed_precondition, invalid};
+use crate::floating_ip::scope_of;
+use crate::gateway::{is_gateway, stack_of};
+use crate::labels;
+use crate::network::allow_list::AllowLists;
+use crate::state::{By, ClusterState, has_ended, networks_of};
+
+/// The service label that makes the service's rules only report violations.
+pub const AUDIT_LABEL: &str = "skep.network.audit";
+/// The network label that isolates the stacks on the network: `on` or `audit`.
+pub const ISOLATE_LABEL: &str = "skep.network.isolate";
+/// The network label that lists the services which are exempt from isolation.
+pub const PROXY_LABEL: &str = "skep.network.proxy";
+const ON: &str = "on";
+const AUDIT: &str = "audit";
+/// The max number of rules in the swarm. The data plane has space for all of them on one node.
+const MAX_RULES: usize = 16_384;
+
+/// Reads the isolation from a network's labels.
+pub fn isolation(labels: &Labels) -> Option<NetworkIsolation> {
+    let mode = labels.get(ISOLATE_LABEL).filter(|mode| *mode != "off")?;
+    let proxies = labels
+        .get(PROXY_LABEL)
+        .into_iter()
+        .flat_map(|names| names.split(','));
+    Some(NetworkIsolation {
+        proxies: proxies.map(|name| name.trim().to_string()).collect(),
+        audit: mode == AUDIT,
+    })
+}
+
+/// Writes the isolation to a network's labels.
+pub fn set_isolation(labels: &mut Labels, isolation: Option<&NetworkIsolation>) {
+    labels.remove(ISOLATE_LABEL);
+    labels.remove(PROXY_LABEL);
+    let Some(isolation) = isolation else { return };
+    let mode = if isolation.audit { AUDIT } else { ON };
+    labels.insert(ISOLATE_LABEL.to_string(), mode.to_string());
+    if !isolation.proxies.is_empty() {
+        labels.insert(PROXY_LABEL.to_string(), isolation.proxies.join(","));
+    }
+}
+
+/// Checks that a network's isolation can be enforced.
+pub fn check_network(spec: &NetworkSpec) -> Result<(), Rejection> {
+    let name = &spec.name;
+    if isolation(&spec.labels).is_none() {
+        return match spec.labels.contains_key(PROXY_LABEL) && !spec.labels.contains_key(ISOLATE_LABEL) {
+            true => Err(invalid(format!(
+                "label {PROXY_LABEL} has no effect without {ISOLATE_LABEL}"
+            ))),
+            false => Ok(()),
+        };
+    }
+    if spec.is_node_local() {
+        let driver = &spec.driver;
+        return Err(invalid(format!(
+            "network {name} cannot be isolated: Skep filters only overlay networks, and its driver is {driver}"
+        )));
+    }
+    if spec.ingress {
+        return Err(invalid(format!(
+            "network {name} cannot be isolated: it only carries published ports; isolate the networks of the services"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that a service's rules are valid and can be enforced.
+pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let Some(label) = [INGRESS_LABEL, EGRESS_LABEL]
+        .into_iter()
+        .find(|label| spec.labels.contains_key(*label))
+    else {
+        return Ok(());
+    };
+    for entry in labels::entries(labels::Scope::Service, &spec.labels) {
+        if [INGRESS_LABEL, EGRESS_LABEL, AUDIT_LABEL].contains(&entry.key) {
+            entry.check_value().map_err(invalid)?;
+        }
+    }
+    let cannot_enforce = |reason: &str| Err(invalid(format!("label {label} cannot be enforced: {reason}")));
+    if is_gateway(spec) {
+        return cannot_enforce("the gateway follows its routes; limit its clients with skep.ingress.allow");
+    }
+    let networks = networks_of(spec);
+    if networks.is_empty() {
+        return cannot_enforce("the service is on no overlay network; add one");
+    }
+    for target in networks.iter().map(|network| &network.target) {
+        let network = state.networks.get(target);
+        if network.is_none_or(|network| network.spec.is_node_local()) {
+            let name = network.map_or_else(
+                || predefined_name(target).unwrap_or(target),
+                |network| &network.spec.name,
+            );
+            return cannot_enforce(&format!(
+                "the service is on the network {name}, and Skep filters only overlay networks"
+            ));
+        }
+    }
+    let others = state
+        .services
+        .values()
+        .filter(|other| other.spec.name != spec.name);
+    let count = count_rules(spec) + others.map(|other| count_rules(&other.spec)).sum::<usize>();
+    if count > MAX_RULES {
+        return Err(failed_precondition(format!(
+            "label {label}: the swarm would have {count} network rules, the limit is {MAX_RULES}"
+        )));
+    }
+    Ok(())
+}
+
+fn count_rules(spec: &ServiceSpec) -> usize {
+    let values = [INGRESS_LABEL, EGRESS_LABEL]
+        .into_iter()
+        .filter_map(|label| spec.labels.get(label));
+    values.map(|value| value.split(',').count()).sum()
+}
+
+fn is_audited(spec: &ServiceSpec) -> bool {
+    labels::flag(&spec.labels, AUDIT_LABEL) == Some(true)
+}
+
+/// A service's workload as other nodes need it, without the egress rules.
+pub fn public_workload(spec: &ServiceSpec) -> WorkloadAssignment {
+    WorkloadAssignment {
+        name: spec.name.clone(),
+        stack: stack_of(spec).to_string(),
+        is_gateway: is_gateway(spec),
+        ingress: spec.labels.get(INGRESS_LABEL).cloned(),
+        egress: None,
+        is_container: false,
+        audit: is_audited(spec),
+    }
+}
+
+/// A service's workload for the nodes that run its tasks.
+pub fn local_workload(spec: &ServiceSpec) -> WorkloadAssignment {
+    WorkloadAssignment {
+        egress: spec.labels.get(EGRESS_LABEL).cloned(),
+        ..public_workload(spec)
+    }
+}
+
+/// A plain container's workload. The container has no rules, but rules can name it.
+pub fn container_workload(attachment: &Attachment) -> WorkloadAssignment {
+    WorkloadAssignment {
+        name: attachment.names.first().unwrap_or(&attachment.id).clone(),
+        is_container: true,
+        ..WorkloadAssignment::default()
+    }
+}
+
+/// Lists all rules of the swarm: networks first, then by name.
+pub fn list(state: &ClusterState) -> Vec<PolicyEntry> {
+    let networks = state.networks.values().filter_map(|network| {
+        let isolation = isolation(&network.spec.labels)?;
+        Some(PolicyEntry {
+            kind: "network".to_string(),
+            name: network.spec.name.clone(),
+            label: ISOLATE_LABEL.to_string(),
+            allows: isolation.proxies.join(","),
+            audit: isolation.audit,
+        })
+    });
+    let services = state.services.values().flat_map(|service| {
+        [INGRESS_LABEL, EGRESS_LABEL].into_iter().filter_map(|label| {
+            Some(PolicyEntry {
+                allows: service.spec.labels.get(label)?.clone(),
+                kind: "service".to_string(),
+                name: service.spec.name.clone(),
+                label: label.to_string(),
+                audit: is_audited(&service.spec),
+            })
+        })
+    });
+    let mut entries: Vec<PolicyEntry> = networks.chain(services).collect();
+    entries.sort();
+    entries
+}
+
+/// Lists the published ports that have an allow list. Empty if the swarm has no policy.
+pub fn restricted_ports(state: &ClusterState) -> Vec<RestrictedPortsAssignment> {
+    let has_policy = state
+        .networks
+        .values()
+        .any(|network| network.spec.labels.contains_key(ISOLATE_LABEL))
+        || state
+            .services
+            .values()
+            .any(|service| count_rules(&service.spec) > 0);
+    if !has_policy {
+        return Vec::new();
+    }
+    let allow_lists = AllowLists::from_state(state);
+    let services = state
+        .services
+        .values()
+        .filter(|service| !service.ports.is_empty());
+    services
+        .filter(|service| !allow_lists.for_labels(&service.spec.labels).is_empty())
+        .map(|service| RestrictedPortsAssignment {
+            service_id: service.id.clone(),
+            ports: published_ports(state, service),
+            floating_ip: scope_of(service).map(Address::from),
+            is_protected: is_protected(state, &service.spec),
+        })
+        .collect()
+}
+
+/// The service's ports, including the host-mode ports that the Engines have chosen for its tasks.
+fn published_ports(state: &ClusterState, service: &Service) -> Vec<PortConfig> {
+    let mut ports = service.ports.clone();
+    if ports.iter().any(|port| port.published_port == 0) {
+        ports.retain(|port| port.published_port != 0);
+        let tasks = state
+            .tasks
+            .by(By::Service, &service.id)
+            .filter(|task| !has_ended(task));
+        ports.extend(tasks.flat_map(|task| task.status.ports.iter().cloned()));
+    }
+    ports
+}
+
+/// Whether ingress rules or isolation limit which containers may connect to the service.
+fn is_protected(state: &ClusterState, spec: &ServiceSpec) -> bool {
+    let networks = networks_of(spec)
+        .iter()
+        .filter_map(|network| state.networks.get(&network.target));
+    let mut isolations = networks.filter_map(|network| isolation(&network.spec.labels));
+    let has_rules = spec.labels.contains_key(INGRESS_LABEL) && !is_audited(spec);
+    has_rules || (!is_gateway(spec) && isolations.any(|isolation| !isolation.audit))
+}

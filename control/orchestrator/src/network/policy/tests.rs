@@ -1,0 +1,80 @@
+//! Tests the syntax of rules, and the labels of isolated networks.
+
+use super::rules::*;
+use super::*;
+
+#[test]
+fn rules_have_optional_ports() {
+    let range = |first, last, tcp, udp| {
+        Some(PortRange {
+            first,
+            last,
+            tcp,
+            udp,
+        })
+    };
+    let ingress = parse_ingress("web, stack/shop:5432,stack/self:53/udp").unwrap();
+    let ingress: Vec<_> = ingress.into_iter().map(|rule| (rule.peer, rule.ports)).collect();
+    let expected = [
+        (Source::Service("web".into()), None),
+        (Source::Stack("shop".into()), range(5432, 5432, true, true)),
+        (Source::OwnStack, range(53, 53, false, true)),
+    ];
+    assert_eq!(ingress, expected);
+    let egress =
+        parse_egress("internet:80-443/tcp,10.0.0.0/8:53/udp,fd00::/8,[::1]:1,*.Example.com.").unwrap();
+    let egress: Vec<_> = egress.into_iter().map(|rule| (rule.peer, rule.ports)).collect();
+    let network = |text: &str| Destination::Network(text.parse().unwrap());
+    let expected = [
+        (Destination::Internet, range(80, 443, true, false)),
+        (network("10.0.0.0/8"), range(53, 53, false, true)),
+        (network("fd00::/8"), None),
+        (network("::1/128"), range(1, 1, true, true)),
+        (Destination::Name("*.example.com".into()), None),
+    ];
+    assert_eq!(egress, expected);
+    assert_eq!(parse_egress("none"), Ok(Vec::new()));
+}
+
+#[test]
+fn errors_name_the_entry() {
+    for (text, expected) in [
+        ("", "write none"),
+        ("web,none", "must stand alone"),
+        ("web:0", "'0' is not a port"),
+        ("web:90-80", "'90-80' is not a port"),
+        ("web:80/sctp", "'80/sctp' is not a port"),
+        ("10.0.0.1", "skep.ingress.allow"),
+        ("shop_*", "stack/NAME"),
+    ] {
+        let error = parse_ingress(text).unwrap_err();
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+    let many_ports: Vec<String> = (1..=17).map(|port| format!("internet:{port}")).collect();
+    for (text, expected) in [
+        ("internt", "'internt' is not internet"),
+        ("*", "is not a DNS name"),
+        ("api.*.com", "is not a DNS name"),
+        ("10.1.2.3/8", "write 10.0.0.0/8"),
+        ("10.1.2", "'10.1.2' is no network"),
+        ("https://example.com", "'https' is not internet"),
+        (&many_ports.join(","), "the limit is 16"),
+    ] {
+        let error = parse_egress(text).unwrap_err();
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
+#[test]
+fn isolation_is_stored_in_labels() {
+    let mut labels = Labels::new();
+    let audited = NetworkIsolation {
+        proxies: vec!["a".into(), "b".into()],
+        audit: true,
+    };
+    for wanted in [Some(audited), Some(NetworkIsolation::default()), None] {
+        set_isolation(&mut labels, wanted.as_ref());
+        assert_eq!(isolation(&labels), wanted);
+    }
+    assert!(labels.is_empty());
+}

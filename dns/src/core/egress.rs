@@ -1,0 +1,131 @@
+//! Applies a container's egress rules to DNS. Decides which names may be forwarded, and which addresses of a
+//! response the container may then connect to.
+
+use std::net::IpAddr;
+
+use hickory_proto::op::Message;
+use hickory_proto::rr::{Name, RData};
+
+/// The max number of CNAME records that are followed.
+const MAX_ALIASES: usize = 16;
+/// The metadata services of AWS and Google Cloud over IPv6. Their IPv4 addresses are link-local.
+const METADATA_V6: [[u16; 8]; 2] = [
+    [0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254],
+    [0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254],
+];
+/// The metadata services of Alibaba Cloud and Azure.
+const METADATA_V4: [[u8; 4]; 2] = [[100, 100, 100, 200], [168, 63, 129, 16]];
+
+/// The DNS part of a container's egress rules.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Egress {
+    /// The identity of the container's service.
+    pub service: u64,
+    /// The allowed names in lower case without a final dot, each with its identity. `*.example.com` matches
+    /// all names below `example.com`.
+    pub patterns: Vec<(String, u64)>,
+    /// Whether other names are forwarded too, because the rules allow the internet or only report.
+    pub forwards_all: bool,
+}
+
+impl Egress {
+    /// The identities of the patterns that match `name`. The name may be in any case, and has no final dot.
+    pub fn matching<'a>(&'a self, name: &str) -> impl Iterator<Item = u64> + use<'a> {
+        let name = name.to_ascii_lowercase();
+        let matching = self
+            .patterns
+            .iter()
+            .filter(move |(pattern, _)| match pattern.strip_prefix('*') {
+                // An escaped dot is part of a label, so such a name is in the parent's zone.
+                Some(suffix) => name
+                    .strip_suffix(suffix)
+                    .is_some_and(|rest| !rest.is_empty() && !rest.ends_with('\\')),
+                None => name == *pattern,
+            });
+        matching.map(|(_, identity)| *identity)
+    }
+
+    /// Whether a query for `name` may leave the node. Queries themselves can carry data.
+    pub fn may_forward(&self, name: &str) -> bool {
+        self.forwards_all || self.matching(name).next().is_some()
+    }
+}
+
+/// The addresses of `name` in a response, each with its TTL in seconds. Follows CNAME records from `name`
+/// only. Leaves out the addresses that a name must never open.
+pub(crate) fn addresses(name: &Name, response: &Message) -> Vec<(IpAddr, u32)> {
+    let mut name = name;
+    let mut found = Vec::new();
+    for _ in 0..=MAX_ALIASES {
+        let mut alias = None;
+        for record in response.answers.iter().filter(|record| record.name == *name) {
+            match &record.data {
+                RData::A(address) => found.push((IpAddr::V4(address.0), record.ttl)),
+                RData::AAAA(address) => found.push((IpAddr::V6(address.0).to_canonical(), record.ttl)),
+                RData::CNAME(target) => alias = Some(&target.0),
+                _ => {}
+            }
+        }
+        let Some(target) = alias else { break };
+        name = target;
+    }
+    found.retain(|(address, _)| !is_host_service(*address));
+    found
+}
+
+/// Whether the address leads to the host itself or to a cloud's metadata. Whoever controls an allowed name
+/// could otherwise point it there.
+fn is_host_service(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => v4.is_link_local() || v4.is_loopback() || METADATA_V4.contains(&v4.octets()),
+        IpAddr::V6(v6) => {
+            v6.is_unicast_link_local() || v6.is_loopback() || METADATA_V6.contains(&v6.segments())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::op::OpCode;
+    use hickory_proto::rr::Record;
+    use hickory_proto::rr::rdata::{A, CNAME};
+
+    use super::*;
+
+    #[test]
+    fn a_wildcard_matches_only_names_below_it() {
+        let egress = Egress {
+            patterns: vec![("*.example.com".into(), 1), ("api.test".into(), 2)],
+            ..Egress::default()
+        };
+        for name in ["a.example.com", "A.b.Example.COM", "api.test"] {
+            assert!(egress.may_forward(name), "{name}");
+        }
+        for name in [
+            "example.com",
+            "badexample.com",
+            "a\\.example.com",
+            "x.api.test",
+            "a.example.com.evil",
+        ] {
+            assert!(!egress.may_forward(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn only_the_queried_name_opens_addresses() {
+        let name = |text: &str| Name::from_ascii(text).unwrap();
+        let a = |owner, address: [u8; 4]| Record::from_rdata(name(owner), 60, RData::A(A(address.into())));
+        let mut response = Message::response(1, OpCode::Query);
+        response.add_answers([
+            a("cdn.test.", [192, 0, 2, 1]),
+            a("cdn.test.", [169, 254, 169, 254]),
+            a("unrelated.test.", [192, 0, 2, 2]),
+            Record::from_rdata(name("API.test."), 60, RData::CNAME(CNAME(name("cdn.test.")))),
+        ]);
+        assert_eq!(
+            addresses(&name("api.test."), &response),
+            [([192, 0, 2, 1].into(), 60)]
+        );
+    }
+}
