@@ -144,13 +144,15 @@ const SAME_NODE_GOALS: &[Goal] = &[
 ];
 
 const CROSS_NODE_GOALS: &[Goal] = &[
+    goal("requests", "1/s", Bound::AtLeast(1.4)),
     goal("requests", "p50 us", Bound::AtMost(0.8)),
+    goal("connects", "1/s", Bound::AtLeast(1.5)),
     goal("connects", "p50 us", Bound::AtMost(0.82)),
-    goal("datagrams", "1/s", Bound::AtLeast(1.4)),
-    goal("stream", "Gbit/s", Bound::AtLeast(1.0)),
+    goal("datagrams", "1/s", Bound::AtLeast(1.5)),
+    goal("stream", "Gbit/s", Bound::AtLeast(1.3)),
     goal("stream", "CPU s/GB", Bound::AtMost(0.85)),
-    goal("4 streams", "Gbit/s", Bound::AtLeast(1.0)),
-    goal("16 streams", "Gbit/s", Bound::AtLeast(1.0)),
+    goal("4 streams", "Gbit/s", Bound::AtLeast(1.3)),
+    goal("16 streams", "Gbit/s", Bound::AtLeast(1.3)),
 ];
 
 const CROSS_NODE_CANDIDATES: &[Candidate] = &[
@@ -171,6 +173,8 @@ const VIP_GOALS: &[Goal] = &[
     goal("requests", "p50 us", Bound::AtMost(1.05)),
     goal("connects", "p50 us", Bound::AtMost(1.05)),
 ];
+
+const POLICY_GOALS: &[Goal] = &[goal("stream", "Gbit/s", Bound::AtLeast(0.98))];
 
 const PUBLISHED_PORT_GOALS: &[Goal] = &[goal("connects", "1/s", Bound::AtLeast(2.0))];
 
@@ -260,6 +264,18 @@ pub const ALL: &[Comparison] = &[
         subject: "vip",
         reference: "direct",
         goals: VIP_GOALS,
+        segmented: false,
+    },
+    Comparison {
+        name: "network policy",
+        workloads: &[REQUESTS, CONNECTS, DATAGRAMS, STREAM],
+        candidates: &[
+            candidate("no rules", |places| places.skep.cross_node(UNENCRYPTED)),
+            candidate("1,000 rules", |places| places.skep.cross_node_with_rules()),
+        ],
+        subject: "1,000 rules",
+        reference: "no rules",
+        goals: POLICY_GOALS,
         segmented: false,
     },
     Comparison {

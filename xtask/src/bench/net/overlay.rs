@@ -167,6 +167,19 @@ impl Overlay {
         self.path_to(format!("{}:{PORT}", self.address("far", network)?))
     }
 
+    /// Like [`Self::cross_node`], but the server has 1,000 ingress rules. The last one admits the client.
+    pub fn cross_node_with_rules(&self) -> Result<NetworkPath> {
+        let others = (1..1000).map(|number| format!("other{number}:{PORT}"));
+        let rules: Vec<String> = others.chain([format!("client:{PORT}")]).collect();
+        let label = format!("skep.network.from={}", rules.join(","));
+        self.create_service(
+            "far-rules",
+            2,
+            &["--network", UNENCRYPTED.name, "--label", &label],
+        )?;
+        self.path_to(format!("{}:{PORT}", self.address("far-rules", UNENCRYPTED)?))
+    }
+
     pub fn same_node(&self) -> Result<NetworkPath> {
         self.path_to(format!("{}:{PORT}", self.address("near", UNENCRYPTED)?))
     }
