@@ -2,6 +2,7 @@
 
 pub mod cgroup;
 pub mod firewall;
+pub mod hook;
 pub mod http_client;
 pub mod memory;
 pub mod system;

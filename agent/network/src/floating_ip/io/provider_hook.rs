@@ -3,16 +3,12 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
-use skep_common::chain;
+use skep_host::io::hook::{self, last_line};
 use skep_model::ProviderStatus;
-use tokio::process::Command;
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,22 +70,13 @@ impl Hook {
             path: self.0.clone(),
             error,
         };
-        let child = Command::new(&self.0)
-            .args([operation, &address.to_string()])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .map_err(cannot_run)?;
-        let mut group = ProcessGroup(child.id());
-        let output = timeout(TIMEOUT, child.wait_with_output()).await;
+        let address = address.to_string();
+        let output = timeout(TIMEOUT, hook::run(&self.0, &[operation, &address])).await;
         let output = output.map_err(|_| HookError::Timeout)?.map_err(cannot_run)?;
-        group.disarm();
         if output.status.success() {
-            return Ok(last_line(&output.stdout));
+            return Ok(last_line(&output.stdout, ProviderStatus::MAX_DETAIL));
         }
-        let mut message = last_line(&output.stderr);
+        let mut message = last_line(&output.stderr, ProviderStatus::MAX_DETAIL);
         if message.is_empty() {
             message = format!("{} {operation} failed", self.0.display());
         }
@@ -97,34 +84,6 @@ impl Hook {
             status: output.status,
             message,
         })
-    }
-}
-
-fn last_line(output: &[u8]) -> String {
-    let text = String::from_utf8_lossy(output);
-    let line = text.trim().lines().next_back().unwrap_or("");
-    line.chars().take(ProviderStatus::MAX_DETAIL).collect()
-}
-
-/// Kills a hook and its children on drop. A surviving child could assign the address after the lease has
-/// ended.
-struct ProcessGroup(Option<u32>);
-
-impl ProcessGroup {
-    /// Cancels the kill on drop. Call it once the hook has exited, because the kernel may then reuse its
-    /// process id.
-    fn disarm(&mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        let Some(id) = self.0 else { return };
-        match killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL) {
-            Ok(()) | Err(Errno::ESRCH) => {}
-            Err(error) => tracing::warn!(error = %chain(&error), "cannot kill the ingress hook"),
-        }
     }
 }
 
