@@ -1,5 +1,5 @@
 //! An ACME server for tests: Let's Encrypt's own `pebble`, with a DNS server that resolves every name to one
-//! address.
+//! address. For the DNS challenge, the DNS server is BIND instead (`acme/bind.rs`).
 //!
 //! Like the real server, `pebble` connects to that address to validate names. It signs certificates that
 //! nobody trusts.
@@ -19,6 +19,8 @@ use serde_json::json;
 
 use crate::runs::Process;
 use crate::{command, target_dir, until};
+
+mod bind;
 
 const PORT: u16 = 14000;
 const MANAGEMENT_PORT: u16 = 15000;
@@ -52,6 +54,19 @@ impl AcmeServer {
     /// # Errors
     /// If the programs are not installed (`cargo xtask setup`), or do not serve.
     pub fn start(place: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
+        Self::start_with(place, false, run)
+    }
+
+    /// As [`AcmeServer::start`], with BIND on port 53 of the server's address. No host name leads to the
+    /// swarm, so only the DNS challenge can succeed.
+    ///
+    /// # Errors
+    /// If the programs are not installed, or do not serve.
+    pub fn start_with_bind(place: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
+        Self::start_with(place, true, run)
+    }
+
+    fn start_with(place: AcmeEndpoints, has_bind: bool, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let folder = target_dir().join(format!("acme-{}-{number}", std::process::id()));
@@ -76,25 +91,20 @@ impl AcmeServer {
             "tlsPort": place.https,
         }});
         let config = server.write("config.json", &config.to_string())?;
-        let mut dns = run("pebble-challtestsrv");
-        dns.args(["-dns01", &at(DNS_PORT), "-management", &at(DNS_PORT + 1)]);
-        dns.args([
-            "-http01",
-            "",
-            "-https01",
-            "",
-            "-tlsalpn01",
-            "",
-            "-defaultIPv6",
-            "",
-        ]);
-        dns.args(["-defaultIPv4", &place.names_lead_to.to_string()]);
+        let (dns, dns_port) = match has_bind {
+            true => (bind::command(&server.folder, place.address, &run)?, bind::PORT),
+            false => (static_dns(place, &run), DNS_PORT),
+        };
         server.spawn("dns", dns)?;
+        if has_bind {
+            until("BIND", START_TIMEOUT, || bind::is_ready(place.address, &run))
+                .with_context(|| server.dns_log())?;
+        }
         let mut pebble = run("pebble");
         pebble
             .arg("-config")
             .arg(config)
-            .args(["-dnsserver", &at(DNS_PORT)]);
+            .args(["-dnsserver", &at(dns_port)]);
         // By default, pebble randomly delays validations, rejects nonces and reuses authorizations.
         pebble.args(["-strict"]).envs([
             ("PEBBLE_VA_NOSLEEP", "1"),
@@ -125,6 +135,26 @@ impl AcmeServer {
         fs::read_to_string(self.folder.join("pebble.log")).unwrap_or_default()
     }
 
+    /// Returns the DNS server's output so far.
+    pub fn dns_log(&self) -> String {
+        fs::read_to_string(self.folder.join("dns.log")).unwrap_or_default()
+    }
+
+    /// The file with the TSIG key that may update BIND's zones.
+    pub fn key_file(&self) -> PathBuf {
+        self.folder.join(bind::KEY_FILE)
+    }
+
+    /// Returns the values of all TXT records in one of BIND's zones, each with quotes.
+    ///
+    /// # Errors
+    /// If BIND does not respond.
+    pub fn txt_values(&self, zone: &str, run: impl Fn(&str) -> Command) -> Result<Vec<String>> {
+        let records = bind::dig(self.place.address, [zone, "AXFR"], run)?;
+        let values = records.lines().filter(|line| line.starts_with('"'));
+        Ok(values.map(str::to_string).collect())
+    }
+
     fn write(&self, name: &str, text: &str) -> Result<PathBuf> {
         let path = self.folder.join(name);
         fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
@@ -138,7 +168,7 @@ impl AcmeServer {
         let line = command::describe(&command);
         let program = command
             .spawn()
-            .with_context(|| format!("start `{line}`: is the package pebble installed?"))?;
+            .with_context(|| format!("start `{line}`: run 'cargo xtask setup'"))?;
         self.programs.push(program);
         Ok(())
     }
@@ -152,6 +182,25 @@ impl AcmeServer {
         );
         sockets.contains(&own)
     }
+}
+
+/// A DNS server that resolves every name to one address.
+fn static_dns(place: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Command {
+    let at = |port: u16| format!("{}:{port}", place.address);
+    let mut dns = run("pebble-challtestsrv");
+    dns.args(["-dns01", &at(DNS_PORT), "-management", &at(DNS_PORT + 1)]);
+    dns.args([
+        "-http01",
+        "",
+        "-https01",
+        "",
+        "-tlsalpn01",
+        "",
+        "-defaultIPv6",
+        "",
+    ]);
+    dns.args(["-defaultIPv4", &place.names_lead_to.to_string()]);
+    dns
 }
 
 impl Drop for AcmeServer {

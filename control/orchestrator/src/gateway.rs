@@ -37,6 +37,9 @@ pub const ACCOUNT_LABEL: &str = "skep.gateway.account";
 /// This label marks a secret that holds the private key for a pending certificate order. The label's value
 /// lists the ordered names.
 pub const ORDER_LABEL: &str = "skep.gateway.order";
+/// This label marks a secret that holds the DNS provider of a domain, with its credentials. The label's value
+/// is the domain. The secret never leaves the managers.
+pub const DNS_CHALLENGE_LABEL: &str = "skep.gateway.dns-challenge";
 
 /// These labels choose the network on which the gateway reaches a service. They are in order of precedence.
 /// The `traefik.*` names come from Traefik's pkg/provider/docker/config.go.
@@ -264,14 +267,15 @@ pub fn assignments(state: &ClusterState) -> Assignments {
     assignments
 }
 
-/// Returns the name of a secret in the spec that holds the key of an ACME account or order, if there is one.
-/// No task may get such a secret.
+/// Returns the name of a secret in the spec that holds the key of an ACME account or order, or the
+/// credentials of a DNS provider. No task may get such a secret.
 pub fn forbidden_secret<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
     let referenced = spec.secrets.iter();
     let mut referenced = referenced.filter_map(|reference| state.secrets.get(&reference.id));
     let secret = referenced.find(|secret| {
-        let labels = &secret.spec.labels;
-        labels.contains_key(ACCOUNT_LABEL) || labels.contains_key(ORDER_LABEL)
+        [ACCOUNT_LABEL, ORDER_LABEL, DNS_CHALLENGE_LABEL]
+            .into_iter()
+            .any(|label| secret.spec.labels.contains_key(label))
     });
     secret.map(|secret| secret.spec.name.as_str())
 }

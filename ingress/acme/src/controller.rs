@@ -17,19 +17,22 @@ use tokio::time::Instant;
 
 use crate::core::certificate::{CertificateError, bundle};
 use crate::core::desired::{desired_certificates, routing_table};
+use crate::core::dns_record::Delay;
 use crate::core::inventory::{Inventory, Order, ParseCache, read_inventory};
 use crate::core::names::{Names, title};
 use crate::core::order_progress::Progress;
 use crate::core::order_status::{
-    ORDER_TIMEOUT, OrderAction, OrderFailure, gateway_applied_index, next_action,
+    ORDER_TIMEOUT, OrderAction, OrderFailure, PendingChallenge, gateway_applied_index, next_action,
 };
 use crate::core::plan::{PlanInput, Step, plan};
 use crate::core::rate_limit::{self, Attempt};
 use crate::core::renewal::{Renewal, Renewals};
-use crate::core::settings::{Policy, Server, policy};
-use crate::io::acme::{Acme, AcmeError};
+use crate::core::settings::{Policy, Server, policy, port_error};
+use crate::io::acme::{Acme, AcmeError, ChallengeChoice};
+use dns::{DnsSolver, Readiness};
 use store::CertificateStore;
 
+mod dns;
 mod store;
 
 /// The time between two reconcile passes while no order is in flight. A change of the swarm's state starts a
@@ -39,6 +42,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often an order is polled while it waits for the server or a gateway.
 const ORDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an order is polled while it waits for its TXT records.
+const DNS_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The extra delay after all nodes have a challenge response. It is needed because their gateways receive the
 /// response slightly later.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
@@ -125,18 +130,23 @@ impl Controller {
     /// Takes each step that is possible now. Returns how long to wait for the next pass.
     pub async fn reconcile(&mut self) -> Duration {
         let state = self.manager.state().borrow().clone();
-        let Some(gateway) = gateway(&state) else {
-            return IDLE_INTERVAL;
-        };
-        let server = match policy(&state, gateway) {
-            Policy::Order(server) => Some(server),
-            Policy::Off => None,
-            Policy::Blocked(_) => return IDLE_INTERVAL,
+        let inventory = read_inventory(&state, &mut self.parse_cache);
+        let policy = gateway(&state).map(|gateway| policy(&state, gateway));
+        let is_ordering = matches!(policy, Some(Policy::Order(_)));
+        self.dns_solver(&inventory).clean_up(&state, is_ordering).await;
+        let server = match policy {
+            Some(Policy::Order(server)) => Some(server),
+            Some(Policy::Off) => None,
+            Some(Policy::Blocked(_)) | None => return IDLE_INTERVAL,
         };
         self.table = routing_table(&state, self.table.as_ref());
-        let desired = self.table.as_ref().map(desired_certificates).unwrap_or_default();
+        let dns = &inventory.dns_challenges;
+        let desired = self.table.as_ref().map(|table| desired_certificates(table, dns));
+        let mut desired = desired.unwrap_or_default();
+        let port_error = gateway(&state).and_then(port_error).filter(|_| is_ordering);
+        desired.retain(|desired| desired.obstacle(dns, port_error.as_deref()).is_none());
         let context = PassContext {
-            inventory: read_inventory(&state, &mut self.parse_cache),
+            inventory,
             applied_index: gateway_applied_index(&state, &self.manager.applied_indexes()),
             server,
             now: self.clock.now_s(),
@@ -284,9 +294,12 @@ impl Controller {
     ) -> Result<Duration, StepError> {
         let is_late = context.now - order.progress.tried_at > ORDER_TIMEOUT;
         let url = &order.progress.url;
-        // Attempts alternate between ports 80 and 443, because a firewall may block either.
-        let by_tls = order.progress.failures % 2 == 1;
-        let state = self.acme(context, server).await?.poll_order(url, by_tls).await;
+        let choice = ChallengeChoice {
+            dns: &context.inventory.dns_challenges,
+            // Attempts alternate between ports 80 and 443, because a firewall may block either.
+            by_tls: order.progress.failures % 2 == 1,
+        };
+        let state = self.acme(context, server).await?.poll_order(url, choice).await;
         let state = match state {
             Err(_) if is_late => return Err(StepError::TimedOut),
             state => state?,
@@ -298,7 +311,10 @@ impl Controller {
         ) {
             // Give up a late order only if it is unfinished. If its certificate was issued while no manager
             // was running, it is still fetched.
-            OrderAction::Wait | OrderAction::Publish(_) | OrderAction::Validate | OrderAction::Finalize
+            OrderAction::Wait
+            | OrderAction::Publish(_)
+            | OrderAction::Validate(_)
+            | OrderAction::Finalize
                 if is_late =>
             {
                 return Err(StepError::TimedOut);
@@ -309,13 +325,13 @@ impl Controller {
                     self.store.publish_challenge(&server.url, challenge).await?;
                 }
             }
-            OrderAction::Validate if self.propagated.insert(order.id.clone()) => {
-                return Ok(PROPAGATION_DELAY);
+            OrderAction::Validate(challenges) if !self.propagated.contains(&order.id) => {
+                return self.await_propagation(context, order, challenges).await;
             }
-            OrderAction::Validate => {
+            OrderAction::Validate(_) => {
                 self.acme(context, server)
                     .await?
-                    .request_validation(url, by_tls)
+                    .request_validation(url, choice)
                     .await?;
                 return Ok(ORDER_POLL_INTERVAL);
             }
@@ -332,6 +348,45 @@ impl Controller {
             OrderAction::Fail(error) => return Err(StepError::OrderFailed(error.clone())),
         }
         Ok(Duration::ZERO)
+    }
+
+    /// Publishes the order's TXT records, if it needs any. Marks the order as propagated once they are
+    /// visible. Returns how long to wait for the next step.
+    async fn await_propagation(
+        &mut self,
+        context: &PassContext,
+        order: &Order,
+        challenges: &[PendingChallenge],
+    ) -> Result<Duration, StepError> {
+        let readiness = self.dns_solver(&context.inventory).prepare(challenges).await?;
+        match readiness {
+            Readiness::Ready => {
+                self.propagated.insert(order.id.clone());
+                Ok(PROPAGATION_DELAY)
+            }
+            Readiness::Changed => Ok(Duration::ZERO),
+            Readiness::Delayed(_, Delay::Wait) => Ok(DNS_POLL_INTERVAL),
+            Readiness::Delayed(_, Delay::Report(error)) => {
+                let progress = Progress {
+                    error,
+                    ..order.progress.clone()
+                };
+                self.save_progress(order, &progress).await?;
+                Ok(DNS_POLL_INTERVAL)
+            }
+            Readiness::Delayed(domain, Delay::Fail(text)) => Err(StepError::OrderFailed(OrderFailure {
+                text,
+                names: Names::from([domain.to_string()]),
+            })),
+        }
+    }
+
+    fn dns_solver<'a>(&'a self, inventory: &'a Inventory) -> DnsSolver<'a> {
+        DnsSolver {
+            store: &self.store,
+            inventory,
+            clock: &self.clock,
+        }
     }
 
     /// Downloads and stores the certificate. The next plan then removes the order.

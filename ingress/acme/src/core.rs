@@ -5,6 +5,9 @@
 //! - [`certificate`]: parses a certificate, and checks that a key matches it.
 //! - [`names`]: which names a certificate covers.
 //! - [`settings`]: whether the swarm orders certificates, and from which server.
+//! - [`dns_challenge`]: the domains that are validated through DNS, and their providers.
+//! - [`tsig`]: the key that signs dynamic DNS updates.
+//! - [`dns_record`]: the TXT records of DNS challenges, and when they are removed.
 //! - [`desired`]: the names that services need certificates for.
 //! - [`inventory`]: the stored certificates, orders and challenge responses.
 //! - [`order_progress`]: an order's progress, and when it is retried.
@@ -16,6 +19,8 @@
 
 pub mod certificate;
 pub mod desired;
+pub mod dns_challenge;
+pub mod dns_record;
 pub mod inventory;
 pub mod names;
 pub mod order_progress;
@@ -25,3 +30,4 @@ pub(crate) mod rate_limit;
 pub(crate) mod renewal;
 pub mod settings;
 pub mod status;
+pub mod tsig;

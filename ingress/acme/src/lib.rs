@@ -7,6 +7,8 @@
 //! For an order, the leader first stores a key for the certificate and places the order. It then stores the
 //! challenge responses, and waits until all gateways have them, because the server may query any gateway.
 //! Finally it sends the public key and stores the certificate, which all gateways then receive.
+//!
+//! Names in a domain with a DNS provider are validated through TXT records instead (`controller/dns.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -46,14 +46,25 @@ pub struct Fixture {
 impl Fixture {
     /// `number` must be different for each test.
     pub async fn start(number: u8) -> Fixture {
-        let address = Ipv4Addr::new(127, 0, 51, number);
+        Self::start_with(Ipv4Addr::new(127, 0, 51, number), None).await
+    }
+
+    /// Starts with BIND as the DNS server. `wildcards` is the gateway's setting of that name.
+    pub async fn start_with_bind(address: Ipv4Addr, wildcards: &str) -> Fixture {
+        Self::start_with(address, Some(wildcards)).await
+    }
+
+    async fn start_with(address: Ipv4Addr, wildcards: Option<&str>) -> Fixture {
         let place = AcmeEndpoints {
             address,
             names_lead_to: address,
             http: HTTP,
             https: HTTPS,
         };
-        let acme = AcmeServer::start(place, |program| Command::new(program)).unwrap();
+        let acme = match wildcards {
+            Some(_) => AcmeServer::start_with_bind(place, |program| Command::new(program)).unwrap(),
+            None => AcmeServer::start(place, |program| Command::new(program)).unwrap(),
+        };
         let dir = tempfile::tempdir().unwrap();
         let listen = TcpListener::bind((address, 0)).unwrap().local_addr().unwrap();
         let (running, identity) = init(dir.path(), listen, &listen.to_string(), params(listen))
@@ -96,7 +107,11 @@ impl Fixture {
             .service(
                 "gate",
                 IMAGE,
-                &[("skep.gateway.acme", &url), ("skep.gateway.acme-ca", "roots")],
+                &[
+                    ("skep.gateway.acme", &url),
+                    ("skep.gateway.acme-ca", "roots"),
+                    ("skep.gateway.wildcards", wildcards.unwrap_or_default()),
+                ],
             )
             .await;
         fixture
@@ -169,6 +184,15 @@ impl Fixture {
             self.manager.subscribe(),
             self.clock.clone(),
         ));
+    }
+
+    pub fn server(&self) -> &AcmeServer {
+        self.acme.as_ref().unwrap()
+    }
+
+    pub async fn switch_gateway_off(&self) {
+        let id = "gate".to_string();
+        self.propose(Change::RemoveService(RemoveService { id })).await;
     }
 
     pub fn stop_server(&mut self) {

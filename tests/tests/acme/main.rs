@@ -5,6 +5,8 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests, too")]
 
 mod challenge_server;
+mod cloudflare;
+mod dns_challenge;
 mod fixture;
 mod renewal;
 

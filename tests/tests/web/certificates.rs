@@ -1,5 +1,6 @@
 //! Tests that the swarm orders a certificate from an ACME server (`pebble`), which checks the challenge
-//! through one node. Afterwards, all nodes must have the certificate.
+//! through one node. Afterwards, all nodes must have the certificate. Also tests a wildcard certificate,
+//! which is validated through BIND.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -13,6 +14,10 @@ use super::fixture::Fixture;
 pub const TESTS: &[Test<Fixture>] = &[
     ("a_certificate_is_ordered", a_certificate_is_ordered),
     ("an_order_outlives_its_leader", an_order_outlives_its_leader),
+    (
+        "a_wildcard_is_ordered_through_dns",
+        a_wildcard_is_ordered_through_dns,
+    ),
 ];
 
 const LABELS: &[&str] = &[
@@ -69,6 +74,96 @@ fn an_order_outlives_its_leader(stage: &Fixture) -> Result<()> {
     })?;
     end(stage)?;
     stage.wait_until_settled()
+}
+
+fn a_wildcard_is_ordered_through_dns(fixture: &Fixture) -> Result<()> {
+    let client = &fixture.cluster.client;
+    let place = AcmeEndpoints {
+        address: client.address(),
+        names_lead_to: client.address(),
+        http: 80,
+        https: 443,
+    };
+    let server = AcmeServer::start_with_bind(place, |program| client.space().command(program))?;
+    create_config(fixture, "company-ca", server.roots())?;
+    let more = [
+        "traefik.http.routers.bank.tls.domains[0].main=example.com",
+        "traefik.http.routers.bank.tls.domains[0].sans=*.example.com",
+        "traefik.tcp.services.ledger.loadbalancer.server.port=5432",
+    ];
+    fixture.create("bank", 1, &[LABELS, &more].concat(), &[])?;
+    let node = fixture.node(1);
+    let hint = "skep gateway on --wildcard '*.example.com'";
+    let routes = node.skep(&["gateway", "ls"])?;
+    ensure!(
+        routes.contains(hint) && routes.contains(r#"ports: ["5432:5432"]"#),
+        "{routes}"
+    );
+
+    let url = server.url();
+    let on = [
+        "gateway",
+        "on",
+        "--acme",
+        &url,
+        "--set",
+        "acme-ca=company-ca",
+        "--wildcard",
+        "*.example.com",
+    ];
+    let refusal = node.skep_output(&on)?.refused()?;
+    ensure!(refusal.contains("dns-challenge set example.com"), "{refusal}");
+    let set = ["gateway", "dns-challenge", "set", "example.com"];
+    node.skep(&[&set[..], &["--program", "/bin/false"]].concat())?;
+    node.skep(&on)?;
+    for listing in ["certificate", "dns-challenge"] {
+        until("the error of the program", DEFAULT_TIMEOUT, || {
+            let listed = node.skep(&["gateway", listing, "ls"])?;
+            ensure!(listed.contains("/bin/false: present failed"), "{listed}");
+            Ok(Some(()))
+        })?;
+    }
+
+    let bind = client.address().to_string();
+    let key = server.key_file().display().to_string();
+    node.skep(
+        &[
+            &set[..],
+            &["--rfc2136", &bind, "--key", &key, "--resolver", &bind],
+        ]
+        .concat(),
+    )?;
+    until("both certificates on all nodes", DEFAULT_TIMEOUT, || {
+        let listed = node.skep(&["gateway", "certificate", "ls"])?;
+        ensure!(listed.matches(" valid").count() == 2, "{listed}");
+        has_certificate(fixture, &[1, 2, 3])
+    })
+    .with_context(|| server.log() + &server.dns_log())?;
+    let page = fixture.fetch(2, "https://bank.example.com/", &["-w", "%{certs}"])?;
+    ensure!(
+        page.status == 200 && page.text.contains("DNS:*.example.com"),
+        "{page:?}"
+    );
+    let routes = node.skep(&["gateway", "ls"])?;
+    ensure!(!routes.contains(hint), "{routes}");
+    until("the removal of the records", DEFAULT_TIMEOUT, || {
+        let configs = fixture.docker(&["config", "ls"])?;
+        Ok((!configs.contains("gateway-record")).then_some(()))
+    })?;
+    let values = server.txt_values("example.com", |program| client.space().command(program))?;
+    ensure!(values == [r#""foreign""#], "{values:?}");
+
+    let filter = "label=skep.gateway.dns-challenge";
+    let secret = fixture.docker(&["secret", "ls", "--format", "{{.Name}}", "--filter", filter])?;
+    let mount = ["service", "update", "--detach", "--secret-add", &secret, "bank"];
+    let refusal = node.docker(&mount)?.refused()?;
+    ensure!(refusal.contains("no service can use it"), "{refusal}");
+    let rm = ["gateway", "dns-challenge", "rm", "example.com"];
+    let refusal = node.skep_output(&rm)?.refused()?;
+    ensure!(refusal.contains("*.example.com needs this provider"), "{refusal}");
+    node.skep(&["gateway", "on", "--set", "wildcards="])?;
+    end(fixture)?;
+    node.skep(&rm).map(drop)
 }
 
 /// Makes the swarm order a certificate from a server that validates the challenge through one node.

@@ -96,6 +96,12 @@ const EXAMPLES: &[Example] = &[
         services: &[("whoami_whoami", 3)],
         check: |fixture| check_tcp_port(fixture, 8000),
     },
+    Example {
+        file: "wildcard.yml",
+        stack: "wildcard",
+        services: &[("wildcard_web", 1)],
+        check: |fixture| fixture.wait_for("https://any.apps.example.com/", 200).map(drop),
+    },
 ];
 
 /// The images that need a stand-in, each with the port on which the real image listens.
@@ -111,8 +117,12 @@ const IMAGES: &[(&str, u16)] = &[
     ("traefik/whoami", 80),
 ];
 
-/// The prerequisites that need Let's Encrypt or S3. The fixture's gateway is already on.
-const SKIPPED_COMMANDS: &[&str] = &["skep gateway on --email ", "skep volume repository s3:"];
+/// The prerequisites that need Let's Encrypt, Cloudflare or S3. The fixture's gateway is already on.
+const SKIPPED_COMMANDS: &[&str] = &[
+    "skep gateway dns-challenge set ",
+    "skep gateway on --email ",
+    "skep volume repository s3:",
+];
 
 fn the_examples_work_unchanged(fixture: &Fixture) -> Result<()> {
     check_each_file_has_a_case()?;

@@ -13,12 +13,13 @@ use crate::step;
 const POLICY_PATH: &str = "/usr/sbin/policy-rc.d";
 /// Packages that would start a daemon at each boot. Each entry has the package, a program that shows that it
 /// is already installed, and its units.
-const DAEMONS: [(&str, &str, &[&str]); 6] = [
+const DAEMONS: [(&str, &str, &[&str]); 7] = [
     (
         "docker.io",
         "dockerd",
         &["docker.service", "docker.socket", "containerd.service"],
     ),
+    ("bind9", "named", &["named.service"]),
     ("bird2", "bird", &["bird.service"]),
     ("haproxy", "haproxy", &["haproxy.service"]),
     ("nginx", "nginx", &["nginx.service"]),

@@ -245,6 +245,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Tests,
+        name: "BIND",
+        reason: "the name server for tests of the DNS challenge",
+        source: Source::Packages(&["bind9"]),
+        is_installed: || in_path("named"),
+    },
+    Prerequisite {
+        purpose: Purpose::Tests,
         name: "the Docker SDK for Python, Ansible, dockerode and playwright",
         reason: "tests drive nodes and a browser with them",
         source: Source::Custom("about a minute", tools::install),

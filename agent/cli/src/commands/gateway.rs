@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use skep_client::json::text;
 use skep_client::output::Output;
 use skep_docker::gateway_files::{PROGRAM, SOCKET};
+use skep_gateway::feed::Labels;
 use skep_gateway::io::{supervisor, worker};
 use skep_host::logging::LogOptions;
 use skep_host::{say, say_error};
@@ -21,11 +22,13 @@ use tokio::time::{Instant, sleep};
 
 use super::docker_api_types::Task;
 use certificate::CertificateCommand;
+use dns_challenge::DnsChallengeCommand;
 use preview::CONSTRAINT;
 use routes::{MiddlewareCommand, TestOptions};
 use service::{find_service, update};
 
 mod certificate;
+mod dns_challenge;
 mod preview;
 mod routes;
 mod service;
@@ -36,6 +39,7 @@ mod status;
 const TASKS_PATH: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
 const EMAIL_LABEL: &str = "skep.gateway.email";
 const ACME_LABEL: &str = "skep.gateway.acme";
+const WILDCARDS_LABEL: &str = "skep.gateway.wildcards";
 /// The ports inside the container. They are unprivileged, because the gateway does not run as root.
 const HTTP_PORT: u16 = 8080;
 const HTTPS_PORT: u16 = 8443;
@@ -71,6 +75,11 @@ pub enum GatewayCommand {
         #[command(subcommand)]
         command: CertificateCommand,
     },
+    /// Validate certificates through DNS, for wildcards and for hosts that the internet cannot reach
+    DnsChallenge {
+        #[command(subcommand)]
+        command: DnsChallengeCommand,
+    },
     /// Run the gateway's supervisor, the first process in its container
     #[command(hide = true)]
     Run(LogOptions),
@@ -99,6 +108,10 @@ pub struct OnOptions {
     /// directory
     #[arg(long, value_name = "SERVER")]
     acme: Option<String>,
+    /// Also order this wildcard certificate, e.g. '*.example.com', for the hosts of all stacks; may be
+    /// repeated
+    #[arg(long, value_name = "NAME")]
+    wildcard: Vec<String>,
     /// Serve only services whose label traefik.constraint-label has this value
     #[arg(long, value_name = "VALUE")]
     constraint: Option<String>,
@@ -129,6 +142,7 @@ pub async fn run(command: GatewayCommand) -> anyhow::Result<()> {
         GatewayCommand::Test(request) => routes::test(&request).await,
         GatewayCommand::Middleware { command } => routes::middleware(&command).await,
         GatewayCommand::Certificate { command } => certificate::run(command).await,
+        GatewayCommand::DnsChallenge { command } => dns_challenge::run(command).await,
         GatewayCommand::Run(log) => {
             let options = supervisor::Options {
                 http: HTTP_PORT,
@@ -167,6 +181,7 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
         config.reset();
     }
     let saved = config.saved_spec.take();
+    add_wildcards(&mut settings, &config.feed.settings, &options.wildcard);
     preview::complete_settings(&mut settings, &config)?;
     preview::check_constraint(&settings, &config)?;
     let (before, after) = preview::reports(config, &settings);
@@ -185,6 +200,15 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
         settings.entry(ACME_LABEL.to_string()).or_insert("on".to_string());
     }
     let spec = apply_options(spec, options, &settings);
+    let is_acme_off = matches!(
+        spec["Labels"][ACME_LABEL].as_str(),
+        None | Some("" | "off" | "false")
+    );
+    ensure!(
+        options.wildcard.is_empty() || !is_acme_off,
+        "--wildcard needs an ACME server: add --acme on"
+    );
+    dns_challenge::check_wildcards(&options.wildcard).await?;
     match &existing {
         Some(service) => update(service, &spec).await?,
         None => match skep_client::post::<IgnoredAny>("/services/create", &spec).await {
@@ -200,6 +224,18 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
         say_error!("{opened}");
     }
     wait_until_running().await
+}
+
+/// Adds wildcards to the list in `settings`, or else to the gateway's current list.
+fn add_wildcards(settings: &mut Labels, current: &Labels, added: &[String]) {
+    if added.is_empty() {
+        return;
+    }
+    let list = settings.get(WILDCARDS_LABEL).or(current.get(WILDCARDS_LABEL));
+    let names = list.into_iter().chain(added).flat_map(|list| list.split(','));
+    let names: BTreeSet<&str> = names.map(str::trim).filter(|name| !name.is_empty()).collect();
+    let list = Vec::from_iter(names).join(",");
+    settings.insert(WILDCARDS_LABEL.to_string(), list);
 }
 
 fn parse_settings(arguments: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
@@ -306,6 +342,7 @@ mod tests {
             nodes: vec!["node.labels.edge==yes".into()],
             email: None,
             acme: None,
+            wildcard: Vec::new(),
             constraint: None,
             strict: None,
             reset: false,
@@ -327,6 +364,7 @@ mod tests {
             nodes: Vec::new(),
             email: None,
             acme: None,
+            wildcard: Vec::new(),
             constraint: None,
             strict: None,
             reset: false,
@@ -343,6 +381,14 @@ mod tests {
             second["TaskTemplate"]["Placement"]["Constraints"],
             json!(["node.labels.edge==yes"])
         );
+    }
+
+    #[test]
+    fn a_new_wildcard_keeps_the_others() {
+        let current = parse_settings(&["wildcards=*.a.x, *.b.x".into()]).unwrap();
+        let mut settings = Labels::new();
+        add_wildcards(&mut settings, &current, &["*.c.x".into(), "*.a.x".into()]);
+        assert_eq!(settings[WILDCARDS_LABEL], "*.a.x,*.b.x,*.c.x");
     }
 
     #[test]

@@ -11,6 +11,7 @@ use skep_model::*;
 use skep_orchestrator::gateway::{ACCOUNT_LABEL, CERTIFICATE_LABEL, CHALLENGE_LABEL, ORDER_LABEL};
 use skep_orchestrator::state::ClusterState;
 
+use crate::core::dns_record::{DNS_RECORD_LABEL, DnsRecord, StoredRecord};
 use crate::core::inventory::{ACME_LABEL, Order, PROGRESS_LABEL};
 use crate::core::names::{Names, object_name, title};
 use crate::core::order_progress::Progress;
@@ -120,6 +121,32 @@ impl CertificateStore {
         let labels = [(CHALLENGE_LABEL, challenge.domain.as_str()), (ACME_LABEL, server)];
         self.create(PayloadKind::Config, name, challenge.authorization.clone(), labels)
             .await
+    }
+
+    /// Stores a TXT record before its provider gets it.
+    pub async fn create_record(&self, record: &DnsRecord) -> StoreResult {
+        let name = object_name("gateway-record", &record.domain, record.value.as_bytes());
+        let json = json!(record).to_string();
+        let labels = [(DNS_RECORD_LABEL, json.as_str())];
+        self.create(PayloadKind::Config, name, record.value.clone(), labels)
+            .await
+    }
+
+    /// Updates a TXT record. Fails if another leader has changed it meanwhile.
+    pub async fn save_record(&self, stored: &StoredRecord, record: &DnsRecord) -> StoreResult {
+        let mut spec = stored.spec.clone();
+        spec.labels
+            .insert(DNS_RECORD_LABEL.to_string(), json!(record).to_string());
+        let change = UpdatePayload {
+            kind: PayloadKind::Config.into(),
+            id: stored.id.clone(),
+            version: stored.version,
+            spec,
+        };
+        self.manager
+            .propose_as_leader(Change::UpdatePayload(change))
+            .await
+            .map(drop)
     }
 
     pub async fn save_certificate(&self, names: &Names, pem: String, server: &str) -> StoreResult {

@@ -4,6 +4,9 @@
 //!
 //! A name belongs to the stack that has a route for it. No other stack can put that name into a set. So
 //! another stack's failing names cannot make the order for that name fail.
+//!
+//! A wildcard in the gateway's settings belongs to no stack. It forms its own set, and replaces the names
+//! that it covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +16,8 @@ use skep_model::HostResolution;
 use skep_orchestrator::gateway::routes;
 use skep_orchestrator::state::ClusterState;
 
-use super::names::Names;
+use super::dns_challenge::DnsChallenges;
+use super::names::{Names, covers};
 
 /// The max number of names that Let's Encrypt allows in one certificate.
 const MAX_NAMES: usize = 100;
@@ -25,6 +29,20 @@ pub struct DesiredCertificate {
     /// The stacks that need the certificate. A service without a stack counts as a stack. Only a certificate
     /// with a single name can have several owners.
     pub owners: BTreeSet<String>,
+}
+
+impl DesiredCertificate {
+    /// Explains why the certificate cannot be ordered, if that is so. `port_error` comes from
+    /// [`super::settings::port_error`].
+    pub fn obstacle(&self, dns: &DnsChallenges, port_error: Option<&str>) -> Option<String> {
+        let name = self.names.iter().find(|name| dns.find(name).is_none())?;
+        match name.strip_prefix("*.") {
+            Some(domain) => Some(format!(
+                "a wildcard needs a DNS provider: run 'skep gateway dns-challenge set {domain}'"
+            )),
+            None => port_error.map(str::to_string),
+        }
+    }
 }
 
 /// The names that one stack wants certificates for.
@@ -71,10 +89,14 @@ fn hosts(resolutions: BTreeMap<String, HostResolution>) -> Hosts {
         .collect()
 }
 
-/// The certificates that the routers need. No name is in two of them.
-pub fn desired_certificates(table: &Table) -> Vec<DesiredCertificate> {
+/// The certificates that the routers and the gateway's settings need. No name is in two of them.
+pub fn desired_certificates(table: &Table, dns: &DnsChallenges) -> Vec<DesiredCertificate> {
+    let wildcards = &table.settings().wildcards;
+    let mut orderable = wildcards.clone();
+    orderable.retain(|wildcard| dns.find(wildcard).is_some());
     let mut stacks: BTreeMap<String, StackNames> = BTreeMap::new();
-    for tls_hosts in table.hosts_with_tls() {
+    for mut tls_hosts in table.hosts_with_tls() {
+        tls_hosts.names.retain(|name| !covers(&orderable, name));
         let owner = if tls_hosts.stack.is_empty() {
             tls_hosts.service
         } else {
@@ -90,7 +112,13 @@ pub fn desired_certificates(table: &Table) -> Vec<DesiredCertificate> {
                 .extend(tls_hosts.names.into_iter().map(|name| Names::from([name])));
         }
     }
-    group_by_owner(&stacks)
+    let mut certificates = group_by_owner(&stacks);
+    certificates.extend(wildcards.iter().map(|wildcard| DesiredCertificate {
+        names: Names::from([wildcard.clone()]),
+        // No stack has an empty name, so the wildcards have their own share of the rate limit.
+        owners: BTreeSet::from([String::new()]),
+    }));
+    certificates
 }
 
 /// Groups the names into certificates by owner. A name that belongs to several stacks gets a separate
@@ -183,7 +211,7 @@ mod tests {
     }
 
     fn titles(state: &ClusterState) -> Vec<String> {
-        let wishes = desired_certificates(&routing_table(state, None).unwrap());
+        let wishes = desired_certificates(&routing_table(state, None).unwrap(), &DnsChallenges::default());
         wishes.iter().map(|wish| title(&wish.names)).collect()
     }
 
@@ -252,7 +280,7 @@ mod tests {
         ];
         service(&mut state, "hidden", "hidden", &hidden);
         let wanted = titles(&state);
-        // A wildcard cannot be ordered without access to DNS.
+        // A label cannot order a wildcard.
         assert_eq!(
             wanted,
             [
@@ -261,6 +289,35 @@ mod tests {
                 "www.example.com"
             ]
         );
+    }
+
+    #[test]
+    fn a_wildcard_with_a_provider_replaces_the_names_that_it_covers() {
+        let mut state = ClusterState::default();
+        service(
+            &mut state,
+            "gate",
+            IMAGE,
+            &[("skep.gateway.wildcards", "*.a.x, *.b.x")],
+        );
+        let rule = "Host(`a.x`) || Host(`www.a.x`) || Host(`deep.www.a.x`) || Host(`www.b.x`)";
+        let labels = [
+            ("skep.http.routers.r.rule", rule),
+            ("skep.http.routers.r.tls", "true"),
+        ];
+        service(&mut state, "shop", "shop", &labels);
+        let dns = DnsChallenges::for_tests(&[("a.x", 1)]);
+        let desired = desired_certificates(&routing_table(&state, None).unwrap(), &dns);
+        let orderable = |port_error| -> Vec<String> {
+            let found = desired
+                .iter()
+                .filter(|one| one.obstacle(&dns, port_error).is_none());
+            found.map(|one| title(&one.names)).collect()
+        };
+        assert_eq!(orderable(None), ["a.x", "deep.www.a.x", "www.b.x", "*.a.x"]);
+        assert_eq!(orderable(Some("port 80")), ["a.x", "deep.www.a.x", "*.a.x"]);
+        let obstacle = desired.last().unwrap().obstacle(&dns, None).unwrap();
+        assert!(obstacle.ends_with("dns-challenge set b.x'"), "{obstacle}");
     }
 
     proptest! {

@@ -8,7 +8,9 @@
 //! | `skep.gateway.progress` | the order's secret | the order's progress ([`Progress`]) |
 //! | `skep.gateway.challenge` | config | the response to an ACME challenge; the value is the domain |
 //! | `skep.gateway.account` | secret | the account with an ACME server; the value is the server |
-//! | `skep.gateway.acme` | all of them | Skep created the object and will remove it; the value is the server, or `imported` |
+//! | `skep.gateway.dns-challenge` | secret | a DNS provider, which the user has set; the value is the domain |
+//! | `skep.gateway.dns-record` | config | the value is the TXT record of a DNS challenge |
+//! | `skep.gateway.acme` | all but the last two | Skep created the object and will remove it; the value is the server, or `imported` |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ use skep_orchestrator::gateway::{CERTIFICATE_LABEL, CHALLENGE_LABEL, ORDER_LABEL
 use skep_orchestrator::state::ClusterState;
 
 use super::certificate::{Certificate, CertificateError, read};
+use super::dns_challenge::DnsChallenges;
+use super::dns_record::{DNS_RECORD_LABEL, StoredRecord};
 use super::names::{Names, covers, from_title, wildcard};
 use super::order_progress::Progress;
 
@@ -31,6 +35,8 @@ pub struct Inventory {
     pub certificates: Vec<StoredCertificate>,
     pub orders: Vec<Order>,
     pub challenge_responses: Vec<ChallengeResponse>,
+    pub dns_challenges: DnsChallenges,
+    pub dns_records: Vec<StoredRecord>,
 }
 
 impl Inventory {
@@ -124,7 +130,12 @@ pub struct ChallengeResponse {
 pub type ParseCache = BTreeMap<String, Result<Arc<Certificate>, CertificateError>>;
 
 pub fn read_inventory(state: &ClusterState, cache: &mut ParseCache) -> Inventory {
-    let mut inventory = Inventory::default();
+    let records = state.configs.values().filter_map(|config| stored_record(config));
+    let mut inventory = Inventory {
+        dns_challenges: DnsChallenges::read(state),
+        dns_records: records.collect(),
+        ..Inventory::default()
+    };
     cache.retain(|id, _| state.secrets.contains_key(id));
     for secret in state.secrets.values() {
         let labels = &secret.spec.labels;
@@ -162,6 +173,16 @@ pub fn read_inventory(state: &ClusterState, cache: &mut ParseCache) -> Inventory
         }
     }
     inventory
+}
+
+fn stored_record(config: &Payload) -> Option<StoredRecord> {
+    Some(StoredRecord {
+        record: serde_json::from_str(config.spec.labels.get(DNS_RECORD_LABEL)?).ok()?,
+        id: config.id.clone(),
+        version: config.meta.version,
+        created_at: config.meta.created_at.div_euclid(1_000_000_000),
+        spec: config.spec.clone(),
+    })
 }
 
 fn stored_certificate(

@@ -20,6 +20,11 @@ pub fn covers(names: &Names, name: &str) -> bool {
     names.contains(name) || wildcard(name).is_some_and(|wildcard| names.contains(&wildcard))
 }
 
+/// Returns the name and each of its parent domains, longest first.
+pub fn suffixes(name: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(name), |name| Some(name.split_once('.')?.1))
+}
+
 /// Joins the names with commas, for labels and for display.
 pub fn title(names: &Names) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(",")

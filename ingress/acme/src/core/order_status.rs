@@ -41,14 +41,17 @@ pub struct PendingChallenge {
     pub domain: String,
     /// The key authorization (RFC 8555, 8.1).
     pub authorization: String,
+    /// The value of the TXT record, if the domain is validated through DNS and not by a gateway.
+    pub dns_value: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum OrderAction<'a> {
     /// Store these challenge responses, so that the gateways receive them.
     Publish(Vec<&'a PendingChallenge>),
-    /// All gateways have the responses, so ask the server to validate them.
-    Validate,
+    /// All gateways have their responses. Publish the TXT records of these challenges, if there are any, and
+    /// then ask the server to validate.
+    Validate(&'a [PendingChallenge]),
     Finalize,
     Fetch,
     Wait,
@@ -63,6 +66,7 @@ pub fn next_action<'a>(
     applied_index: Option<u64>,
 ) -> OrderAction<'a> {
     let challenges = match state {
+        OrderState::Pending(challenges) if challenges.is_empty() => return OrderAction::Wait,
         OrderState::Pending(challenges) => challenges,
         OrderState::Ready => return OrderAction::Finalize,
         OrderState::Processing => return OrderAction::Wait,
@@ -74,23 +78,24 @@ pub fn next_action<'a>(
             .iter()
             .find(|response| response.authorization == challenge.authorization)
     };
-    let missing: Vec<&PendingChallenge> = challenges
-        .iter()
+    let by_gateway = || {
+        challenges
+            .iter()
+            .filter(|challenge| challenge.dns_value.is_none())
+    };
+    let missing: Vec<&PendingChallenge> = by_gateway()
         .filter(|challenge| published(challenge).is_none())
         .collect();
     if !missing.is_empty() {
         return OrderAction::Publish(missing);
     }
-    let newest = challenges
-        .iter()
+    let are_applied = by_gateway()
         .filter_map(|challenge| published(&challenge))
-        .map(|response| response.version)
-        .max();
-    match newest {
-        Some(newest) if applied_index.is_some_and(|applied_index| applied_index >= newest) => {
-            OrderAction::Validate
-        }
-        _ => OrderAction::Wait,
+        .all(|response| applied_index.is_some_and(|applied_index| applied_index >= response.version));
+    if are_applied {
+        OrderAction::Validate(challenges)
+    } else {
+        OrderAction::Wait
     }
 }
 
@@ -117,6 +122,7 @@ mod tests {
     #[test]
     fn the_server_looks_when_all_gateways_have_the_answers() {
         let proof = |domain: &str| PendingChallenge {
+            dns_value: None,
             domain: domain.to_string(),
             authorization: format!("{domain}.key"),
         };
@@ -144,7 +150,19 @@ mod tests {
             OrderAction::Wait,
             "no gateway runs"
         );
-        assert_eq!(next_action(&open, &both, Some(7)), OrderAction::Validate);
+        assert_eq!(
+            next_action(&open, &both, Some(7)),
+            OrderAction::Validate(&[a.clone(), b.clone()])
+        );
+        let by_dns = [PendingChallenge {
+            dns_value: Some("value".into()),
+            ..proof("c")
+        }];
+        assert_eq!(
+            next_action(&OrderState::Pending(by_dns.to_vec()), &[], None),
+            OrderAction::Validate(&by_dns),
+            "a DNS challenge needs no gateway"
+        );
         assert_eq!(
             next_action(&OrderState::Pending(vec![]), &[], Some(9)),
             OrderAction::Wait,

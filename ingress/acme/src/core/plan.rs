@@ -229,12 +229,21 @@ impl<'s, 'a> Planner<'s, 'a> {
         orders.into_iter().partition(|order| {
             let is_kept = self.input.server == Some(order.progress.server.as_str())
                 && !order.names.iter().any(|name| taken.contains(name))
+                && !self.has_new_provider(order)
                 && self.is_needed(order);
             if is_kept {
                 taken.extend(&order.names);
             }
             is_kept
         })
+    }
+
+    /// Whether the user has set a DNS provider since the order's last change. The order then starts again,
+    /// so that corrected credentials take effect at once.
+    fn has_new_provider(&self, order: &Order) -> bool {
+        let challenges = &self.input.inventory.dns_challenges;
+        let mut names = order.names.iter();
+        names.any(|name| challenges.has_changed_since(name, order.version))
     }
 
     /// Whether an order is still needed. Once an order has been sent to the server, it continues while any of

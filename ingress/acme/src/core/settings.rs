@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use skep_model::{Protocol, PublishMode, Service};
+use skep_orchestrator::gateway::DNS_CHALLENGE_LABEL;
 use skep_orchestrator::state::ClusterState;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -53,11 +54,11 @@ pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
             return Policy::Blocked(text);
         }
     };
-    // An ACME server validates challenges only on ports 80 and 443 (RFC 8555, 8.3; RFC 8737, 3).
-    if let Some(port) = [80, 443].into_iter().find(|port| !is_published(gateway, *port)) {
-        return Policy::Blocked(format!(
-            "port {port} is not published by the gateway: the ACME server would connect to ports 80 and 443"
-        ));
+    let mut secrets = state.secrets.values();
+    if let Some(error) = port_error(gateway)
+        && !secrets.any(|secret| secret.spec.labels.contains_key(DNS_CHALLENGE_LABEL))
+    {
+        return Policy::Blocked(error);
     }
     let roots = match setting("skep.gateway.acme-ca") {
         "" => None,
@@ -75,6 +76,15 @@ pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
         email: setting("skep.gateway.email").to_string(),
         roots,
     })
+}
+
+/// Explains why names can be validated only through DNS, if that is so. An ACME server connects only to ports
+/// 80 and 443 (RFC 8555, 8.3; RFC 8737, 3).
+pub fn port_error(gateway: &Service) -> Option<String> {
+    let port = [80, 443].into_iter().find(|port| !is_published(gateway, *port))?;
+    Some(format!(
+        "port {port} is not published by the gateway: the ACME server would connect to ports 80 and 443"
+    ))
 }
 
 fn is_published(gateway: &Service, port: u32) -> bool {

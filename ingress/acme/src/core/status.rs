@@ -10,11 +10,12 @@ use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 
 use super::desired::{DesiredCertificate, desired_certificates, routing_table};
+use super::dns_challenge::StoredDnsChallenge;
 use super::inventory::{
     IMPORTED, Inventory, NameIndex, Order, ParseCache, StoredCertificate, read_inventory,
 };
 use super::names::title;
-use super::settings::{Policy, is_staging, policy};
+use super::settings::{Policy, is_staging, policy, port_error};
 
 /// The message for a name that has no order yet, although ordering is enabled.
 const QUEUED_MESSAGE: &str = "it waits for its turn: orders are limited, and need a running gateway";
@@ -27,6 +28,20 @@ pub struct CertificateList {
     /// Why no certificates are ordered.
     pub obstacle: Option<String>,
     pub certificates: Vec<CertificateRow>,
+    pub dns_challenges: Vec<DnsChallengeRow>,
+}
+
+/// A row of `skep gateway dns-challenge ls`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DnsChallengeRow {
+    pub domain: String,
+    /// The provider, without its credentials.
+    pub provider: String,
+    /// The gateway's wildcards that need this provider.
+    pub wildcards: Vec<String>,
+    /// The errors of the domain's orders, and of its records that could not be removed.
+    pub errors: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,14 +70,22 @@ pub fn certificates(state: &ClusterState, now: i64) -> CertificateList {
         Some(gateway) => {
             let desired = routing_table(state, None)
                 .as_ref()
-                .map(desired_certificates)
+                .map(|table| desired_certificates(table, &inventory.dns_challenges))
                 .unwrap_or_default();
-            build_list(&inventory, &desired, &policy(state, gateway), now)
+            let port_error = port_error(gateway);
+            build_list(
+                &inventory,
+                &desired,
+                &policy(state, gateway),
+                port_error.as_deref(),
+                now,
+            )
         }
         None => build_list(
             &inventory,
             &[],
             &Policy::Blocked("the gateway is off".into()),
+            None,
             now,
         ),
     }
@@ -72,6 +95,7 @@ fn build_list(
     inventory: &Inventory,
     certificates: &[DesiredCertificate],
     policy: &Policy,
+    port_error: Option<&str>,
     now: i64,
 ) -> CertificateList {
     let mut list = CertificateList::default();
@@ -99,18 +123,57 @@ fn build_list(
                 .covering(name)
                 .any(|(_, certificate)| now < certificate.not_after)
     };
-    let sets = certificates.iter().map(|desired| &desired.names);
-    for names in sets.filter(|names| !names.iter().all(has)) {
+    let dns = &inventory.dns_challenges;
+    for desired in certificates
+        .iter()
+        .filter(|desired| !desired.names.iter().all(has))
+    {
+        let reason = |_| desired.obstacle(dns, port_error).unwrap_or(QUEUED_MESSAGE.into());
         list.certificates.push(CertificateRow {
-            names: names.iter().cloned().collect(),
+            names: desired.names.iter().cloned().collect(),
             state: "missing".into(),
-            error: list.server.as_ref().map_or("", |_| QUEUED_MESSAGE).into(),
+            error: list.server.as_ref().map(reason).unwrap_or_default(),
             ..CertificateRow::default()
         });
     }
     list.certificates
         .sort_by(|one, other| (&one.names, &one.state).cmp(&(&other.names, &other.state)));
+    list.dns_challenges = dns
+        .iter()
+        .map(|stored| dns_challenge_row(stored, inventory, certificates))
+        .collect();
     list
+}
+
+fn dns_challenge_row(
+    stored: &StoredDnsChallenge,
+    inventory: &Inventory,
+    certificates: &[DesiredCertificate],
+) -> DnsChallengeRow {
+    let is_inside = |name: &str| {
+        let found = inventory.dns_challenges.find(name);
+        found.is_some_and(|found| found.domain == stored.domain)
+    };
+    let names = certificates.iter().flat_map(|desired| &desired.names);
+    let wildcards = names.filter(|name| name.starts_with("*.") && is_inside(name));
+    let orders = inventory.orders.iter();
+    let order_errors = orders
+        .filter(|order| order.names.iter().any(|name| is_inside(name)))
+        .map(|order| order.progress.error.clone());
+    let records = inventory.dns_records.iter();
+    let removal_errors = records
+        .filter(|stored| is_inside(&stored.record.domain))
+        .filter_map(|stored| stored.record.removal_error.clone());
+    let mut errors: BTreeSet<String> = order_errors.chain(removal_errors).collect();
+    errors.remove("");
+    errors.extend(stored.parsed.as_ref().err().map(ToString::to_string));
+    let provider = stored.parsed.as_ref().map(|parsed| parsed.provider.to_string());
+    DnsChallengeRow {
+        domain: stored.domain.clone(),
+        provider: provider.unwrap_or_default(),
+        wildcards: wildcards.cloned().collect(),
+        errors: errors.into_iter().collect(),
+    }
 }
 
 /// Whether the order's certificate has arrived. The order's secret is removed only a moment later.
@@ -219,11 +282,11 @@ mod tests {
                 names: from_title("blog.example.com"),
                 progress,
             }],
-            challenge_responses: Vec::new(),
+            ..Inventory::default()
         };
         let wanted = ["blog.example.com", "new.example.com", "shop.example.com"].map(wish);
         let rows = |now| {
-            let rows = build_list(&stock, &wanted, &Policy::Off, now)
+            let rows = build_list(&stock, &wanted, &Policy::Off, None, now)
                 .certificates
                 .into_iter();
             rows.map(|row| {
@@ -284,9 +347,9 @@ mod tests {
             let stock = Inventory {
                 certificates: vec![stored],
                 orders: vec![order],
-                challenge_responses: Vec::new(),
+                ..Inventory::default()
             };
-            let rows = build_list(&stock, &[wish("shop.example.com")], &Policy::Off, 0).certificates;
+            let rows = build_list(&stock, &[wish("shop.example.com")], &Policy::Off, None, 0).certificates;
             rows.into_iter().map(|row| row.state).collect::<Vec<_>>()
         };
         assert_eq!(shown_with(6), ["valid"]);

@@ -1,6 +1,6 @@
 //! The ACME client (RFC 8555) for servers such as Let's Encrypt. It handles accounts, orders, challenges
-//! (http-01 and tls-alpn-01) and renewal times (RFC 9773). Errors quote the server's message. Each call is
-//! one step of an order, and `core/order_status.rs` chooses the next step.
+//! (http-01, tls-alpn-01 and dns-01) and renewal times (RFC 9773). Errors quote the server's message. Each
+//! call is one step of an order, and `core/order_status.rs` chooses the next step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,7 @@ use skep_host::io::http_client::HttpError;
 use skep_manager::Clock;
 
 use super::http::Http;
+use crate::core::dns_challenge::DnsChallenges;
 use crate::core::names::Names;
 use crate::core::order_status::{OrderFailure, OrderState, PendingChallenge};
 use crate::core::settings::Server;
@@ -70,6 +71,30 @@ impl AcmeError {
             AcmeError::Refused { retry_at, .. } => *retry_at,
             _ => None,
         }
+    }
+}
+
+/// Chooses the challenge for each name of an order.
+#[derive(Clone, Copy)]
+pub struct ChallengeChoice<'a> {
+    /// The names in these domains use dns-01, and nothing else.
+    pub dns: &'a DnsChallenges,
+    /// Whether the other names prefer tls-alpn-01 to http-01.
+    pub by_tls: bool,
+}
+
+impl ChallengeChoice<'_> {
+    /// The preferred type among those that the server offers. The error names the acceptable types.
+    fn choose(self, domain: &str, offered: &[Challenge]) -> Result<ChallengeType, &'static str> {
+        let is_offered = |kind: &ChallengeType| offered.iter().any(|challenge| challenge.r#type == *kind);
+        if self.dns.find(domain).is_some() {
+            return Some(ChallengeType::Dns01).filter(is_offered).ok_or("dns-01");
+        }
+        let mut kinds = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
+        if self.by_tls {
+            kinds.reverse();
+        }
+        kinds.into_iter().find(is_offered).ok_or("http-01 or tls-alpn-01")
     }
 }
 
@@ -187,11 +212,15 @@ impl Acme {
         Ok(self.orders.entry(url.to_string()).or_insert(order))
     }
 
-    /// Fetches an order's status. `by_tls` prefers tls-alpn-01 to http-01.
+    /// Fetches an order's status.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
-    pub async fn poll_order(&mut self, url: &str, by_tls: bool) -> Result<OrderState, AcmeError> {
+    pub async fn poll_order(
+        &mut self,
+        url: &str,
+        choice: ChallengeChoice<'_>,
+    ) -> Result<OrderState, AcmeError> {
         let failed = self.error_mapper("look at an authorization");
         let order = self.order(url).await?;
         match order.state().status {
@@ -219,20 +248,23 @@ impl Acme {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let kind = challenge_type(&authorization.challenges, by_tls);
-            match kind.and_then(|kind| authorization.challenge(kind)) {
-                Some(challenge) => challenges.push(PendingChallenge {
-                    domain,
-                    authorization: challenge.key_authorization().as_str().to_string(),
-                }),
-                None => {
+            let kind = match choice.choose(&domain, &authorization.challenges) {
+                Ok(kind) => kind,
+                Err(kinds) => {
                     return Ok(OrderState::Failed(OrderFailure {
-                        text: format!(
-                            "{domain}: the server takes neither http-01 nor tls-alpn-01 as a proof"
-                        ),
+                        text: format!("{domain}: the server does not offer the challenge {kinds}"),
                         names: Names::from([domain]),
                     }));
                 }
+            };
+            let is_dns = kind == ChallengeType::Dns01;
+            if let Some(challenge) = authorization.challenge(kind) {
+                let key = challenge.key_authorization();
+                challenges.push(PendingChallenge {
+                    domain,
+                    authorization: key.as_str().to_string(),
+                    dns_value: is_dns.then(|| key.dns_value()),
+                });
             }
         }
         if is_invalid {
@@ -246,7 +278,11 @@ impl Acme {
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
-    pub async fn request_validation(&mut self, url: &str, by_tls: bool) -> Result<(), AcmeError> {
+    pub async fn request_validation(
+        &mut self,
+        url: &str,
+        choice: ChallengeChoice<'_>,
+    ) -> Result<(), AcmeError> {
         if self.validating.contains(url) {
             return Ok(());
         }
@@ -258,7 +294,8 @@ impl Acme {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let kind = challenge_type(&authorization.challenges, by_tls);
+            let domain = authorization.identifier().to_string();
+            let kind = choice.choose(&domain, &authorization.challenges).ok();
             if let Some(mut challenge) = kind.and_then(|kind| authorization.challenge(kind)) {
                 let result = challenge.set_ready().await.map_err(&failed);
                 // A previous leader may have started the validation already. The next poll shows the result.
@@ -323,16 +360,6 @@ impl Acme {
             Err(error) => Err(self.error_mapper("ask when to renew a certificate")(error)),
         }
     }
-}
-
-/// The challenge type that `by_tls` prefers, or the other type if the server does not offer it.
-fn challenge_type(challenges: &[Challenge], by_tls: bool) -> Option<ChallengeType> {
-    let mut kinds = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
-    if by_tls {
-        kinds.reverse();
-    }
-    let is_offered = |kind: &ChallengeType| challenges.iter().any(|challenge| challenge.r#type == *kind);
-    kinds.into_iter().find(is_offered)
 }
 
 fn error_mapper(

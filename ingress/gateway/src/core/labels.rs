@@ -7,6 +7,7 @@
 
 mod group;
 mod names;
+mod published_ports;
 mod routers;
 mod targets;
 mod traefik_v1;
@@ -100,6 +101,7 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
         // The service does not use the gateway, so report no problems.
         problems.clear();
     }
+    problems.extend(published_ports::suggest(&grouped.general).filter(|_| !is_disabled));
     for problem in &mut problems {
         problem.service = service.to_string();
     }

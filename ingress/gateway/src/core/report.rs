@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::label_problem::{Problem, Severity};
+use super::settings::{can_be_ordered, is_wildcard};
 use super::table::{State, Table};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,14 +46,14 @@ pub struct TlsHosts {
     pub service: String,
     /// The service's stack. Empty if it is in none.
     pub stack: String,
-    /// The names that a certificate can be ordered for, in lower case.
+    /// The names that a certificate can be ordered for, in lower case, without wildcards.
     pub names: Vec<String>,
     /// Whether the names come from `tls.domains`, which asks for a single certificate for all of them.
     pub is_one: bool,
     /// The entries of `names` that the router's rule may match.
     pub routed: Vec<String>,
-    /// The names that need a certificate from the user: wildcards (which need a DNS challenge), addresses,
-    /// and names without a dot.
+    /// The names that get no certificate: addresses, names without a dot, and wildcards that the gateway's
+    /// settings do not list.
     pub others: Vec<String>,
 }
 
@@ -89,7 +90,7 @@ impl Table {
         });
         let mut problems: Vec<Problem> = self.problems().cloned().collect();
         problems.extend(self.unknown_entry_point_problems());
-        problems.extend(self.hosts_with_tls().iter().filter_map(unorderable_names_problem));
+        problems.extend(self.hosts_with_tls().iter().flat_map(unorderable_name_problems));
         problems.sort_by_cached_key(|problem| {
             (
                 problem.service.clone(),
@@ -146,8 +147,9 @@ impl Table {
             let names = domains
                 .or_else(|| spec.rule.as_ref().ok().map(|rule| rule.names()))
                 .unwrap_or_default();
-            let (names, others): (Vec<String>, _) =
+            let (names, mut others): (Vec<String>, _) =
                 names.iter().cloned().partition(|name| can_be_ordered(name));
+            others.retain(|name| !self.settings().wildcards.contains(name));
             let is_routed = |name: &&String| spec.rule.as_ref().is_ok_and(|rule| rule.may_match(name));
             TlsHosts {
                 router: spec.name.clone(),
@@ -177,27 +179,21 @@ impl Table {
     }
 }
 
-fn unorderable_names_problem(hosts: &TlsHosts) -> Option<Problem> {
-    let names = hosts.others.join(", ");
-    let label = format!("traefik.http.routers.{}.tls", hosts.router);
-    let text = format!(
-        "no certificate can be ordered for {names}: wildcards need DNS, and others are no public names. Set one of your own"
-    );
-    (!names.is_empty()).then(|| Problem {
-        service: hosts.service.clone(),
-        ..Problem::new(Severity::Warning, label, text)
+fn unorderable_name_problems(hosts: &TlsHosts) -> impl Iterator<Item = Problem> {
+    hosts.others.iter().map(|name| {
+        let label = format!("traefik.http.routers.{}.tls", hosts.router);
+        let text = if is_wildcard(name) {
+            format!(
+                "no certificate is ordered for {name}, because it covers all stacks. Allow it with: skep gateway on --wildcard '{name}'"
+            )
+        } else {
+            format!("no certificate can be ordered for {name}, which is no public name. Set one of your own")
+        };
+        Problem {
+            service: hosts.service.clone(),
+            ..Problem::new(Severity::Warning, label, text)
+        }
     })
-}
-
-fn can_be_ordered(name: &str) -> bool {
-    let is_label = |label: &str| {
-        !label.is_empty()
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    };
-    let is_address = name.parse::<std::net::IpAddr>().is_ok();
-    !is_address && name.contains('.') && name.len() <= 253 && name.split('.').all(is_label)
 }
 
 impl std::fmt::Display for State {

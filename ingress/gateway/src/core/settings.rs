@@ -1,6 +1,6 @@
 //! Reads the gateway's own settings from the `skep.gateway.*` labels of the gateway's service.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -24,6 +24,9 @@ pub struct Settings {
     pub redirects: bool,
     pub https_port: u16,
     pub trusted: TrustedProxies,
+    /// The wildcards that certificates are ordered for, such as `*.example.com`, in lower case. A wildcard
+    /// covers the hosts of all stacks, so the labels of a service cannot add one.
+    pub wildcards: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +63,7 @@ impl Default for Settings {
             redirects: true,
             https_port: 443,
             trusted: TrustedProxies::default(),
+            wildcards: BTreeSet::new(),
         }
     }
 }
@@ -121,6 +125,14 @@ impl Settings {
                         .collect::<Result<_, _>>()?,
                 );
             }
+            "wildcards" => {
+                let names = labels::list(value).into_iter().map(|name| {
+                    is_wildcard(name)
+                        .then(|| name.to_lowercase())
+                        .ok_or_else(|| format!("`{name}` is no wildcard such as *.example.com"))
+                });
+                self.wildcards = names.collect::<Result<_, _>>()?;
+            }
             "access-log" if !matches!(value, "" | "off" | "json") => {
                 return Err(format!("`{value}` must be json or off"));
             }
@@ -163,6 +175,23 @@ impl TrustedProxies {
         let address = address.to_canonical();
         self.0.iter().any(|network| network.contains(&address))
     }
+}
+
+/// Whether an ACME server can certify the name. Wildcards do not count.
+pub fn can_be_ordered(name: &str) -> bool {
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    let is_address = name.parse::<std::net::IpAddr>().is_ok();
+    !is_address && name.contains('.') && name.len() <= 253 && name.split('.').all(is_label)
+}
+
+/// Whether the name is a wildcard that an ACME server can certify.
+pub fn is_wildcard(name: &str) -> bool {
+    name.strip_prefix("*.").is_some_and(can_be_ordered)
 }
 
 #[cfg(test)]
@@ -216,6 +245,7 @@ mod tests {
             ("skep.gateway.https-port", "0"),
             ("skep.gateway.redirect", "no"),
             ("skep.gateway.trusted-ips", "10.0.0.0/8, x"),
+            ("skep.gateway.wildcards", "*.example.com, *.com"),
             ("skep.gateway.entrypoint", "a=http"),
             ("skep.http.middlewares.a.compress", "true"),
             ("com.docker.stack.namespace", "gateway"),
@@ -228,6 +258,7 @@ mod tests {
                 "`0` is no port",
                 "`no` must be `true` or `false`",
                 "`x` is neither an address nor a network such as 10.0.0.0/8",
+                "`*.com` is no wildcard such as *.example.com",
             ]
         );
     }

@@ -22,6 +22,7 @@ use super::middlewares::resolve::Resolver;
 use super::request::Request;
 use super::request_counters::Meters;
 use super::rule::MatchInput;
+use super::settings::Settings;
 use crate::feed::{ExposedService, Feed};
 use catalog::Catalog;
 pub use catalog::RouterStatus;
@@ -164,6 +165,10 @@ impl Table {
     /// Returns all routers, including those that are not served.
     pub fn router_statuses(&self) -> &[RouterStatus] {
         &self.catalog.router_statuses
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.catalog.settings
     }
 
     pub fn problems(&self) -> impl Iterator<Item = &Problem> {

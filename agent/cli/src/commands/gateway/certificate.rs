@@ -17,7 +17,7 @@ use skep_acme::core::certificate::{Certificate, bundle};
 use skep_acme::core::inventory::{ACME_LABEL, IMPORTED};
 use skep_acme::core::names::{object_name, title};
 use skep_acme::core::status::{CertificateList, CertificateRow};
-use skep_client::output::{Format, Output};
+use skep_client::output::Output;
 use skep_host::time::format_time;
 use skep_host::{say, say_error};
 use skep_model::api::Fallible;
@@ -72,7 +72,7 @@ pub async fn run(command: CertificateCommand) -> anyhow::Result<()> {
             say!("{name}: {}", title(&certificate.names));
             Ok(())
         }
-        CertificateCommand::Ls(output) => ls(output.output).await,
+        CertificateCommand::Ls(output) => output.output.print(&fetch_list().await?, format_certificates),
         CertificateCommand::Rm { name } => {
             let found = find_secrets(&name, &[CERTIFICATE_LABEL, ORDER_LABEL]).await?;
             if found.is_empty() {
@@ -118,7 +118,7 @@ async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
 }
 
 /// Finds the secrets in which one of `labels` has this value. Returns their ids by name.
-async fn find_secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
+pub async fn find_secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
     let secrets: Vec<Secret> = skep_client::get("/secrets").await?;
     let has = |secret: &Secret| {
         let mut values = labels.iter().filter_map(|label| secret.spec.labels.get(*label));
@@ -128,15 +128,15 @@ async fn find_secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<S
     Ok(found.map(|secret| (secret.spec.name, secret.id)).collect())
 }
 
-async fn remove(id: &str) -> anyhow::Result<()> {
+pub async fn remove(id: &str) -> anyhow::Result<()> {
     skep_client::delete::<IgnoredAny>(&format!("/secrets/{id}"))
         .await
         .map(drop)
 }
 
-async fn ls(format: Format) -> anyhow::Result<()> {
+pub async fn fetch_list() -> anyhow::Result<CertificateList> {
     let response: Fallible<CertificateList> = skep_client::get("/skep/gateway/certificates").await?;
-    format.print(&response.into_result()?, format_certificates)
+    Ok(response.into_result()?)
 }
 
 fn format_certificates(list: &CertificateList) -> String {

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use skep_model::PayloadSpec;
 
 use super::*;
+use crate::core::dns_challenge::DnsChallenges;
 use crate::core::inventory::{ChallengeResponse, IMPORTED};
 use crate::core::names::{covers, from_title};
 use crate::core::renewal::Renewal;
@@ -115,6 +116,24 @@ fn only_missing_names_are_ordered() {
         plan_on_day(0, Some(SERVER), &wanted, &stock),
         ["begin a.example.com", "begin c.example.com"]
     );
+}
+
+#[test]
+fn a_new_dns_provider_ends_the_backoff_of_an_order() {
+    let mut failed = order("o", "*.example.com", "");
+    failed.progress = failed.progress.failed("wrong token", 0, None);
+    failed.version = 5;
+    let steps = |provider| {
+        let inventory = Inventory {
+            orders: vec![failed.clone()],
+            dns_challenges: DnsChallenges::for_tests(&[provider]),
+            ..Inventory::default()
+        };
+        plan_on_day(0, Some(SERVER), &["*.example.com"], &inventory)
+    };
+    assert!(steps(("example.com", 4)).is_empty());
+    assert!(steps(("example.org", 6)).is_empty());
+    assert_eq!(steps(("example.com", 6)), ["remove o", "begin *.example.com"]);
 }
 
 #[test]
@@ -332,7 +351,7 @@ fn a_new_leader_goes_on_where_the_last_one_stopped() {
     let mut stock = Inventory {
         certificates: vec![stored("old", "a.x,b.x", Some(SERVER), 0)],
         orders: vec![order("o", "a.x,b.x", "https://ca/1")],
-        challenge_responses: Vec::new(),
+        ..Inventory::default()
     };
     stock.orders[0].version = 2;
     assert_eq!(first_pass(&stock), ["advance o", "ask old"]);

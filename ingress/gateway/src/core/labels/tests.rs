@@ -110,8 +110,9 @@ fn unknown_and_unsupported_labels_are_named() {
             "Error traefik.http.routers.a.entrypoint: there is no such label; is it `traefik.http.routers.a.entrypoints`?",
             "Note traefik.http.routers.a.tls.options: `default` is fine. Other options could ask for client certificates, so the route is closed",
             "Note traefik.http.services.a.loadbalancer.healthcheck.path: Ignored: the health check of the service decides",
-            "Error traefik.tcp.routers.db.rule: is not supported",
+            "Error traefik.tcp.routers.db.rule: is not supported. Publish the port instead",
             "Error traefik.what.ever: there is no such label",
+            "Warning traefik.tcp.routers.db.rule: a published port replaces this router. Its first number is the port of Traefik's entry point",
         ]
     );
     assert!(asked.routers[0].refused.is_some());

@@ -447,7 +447,7 @@ fn a_stack_for_v1_is_told_what_to_write() {
 }
 
 #[test]
-fn wildcards_need_a_certificate_of_one_s_own() {
+fn a_label_cannot_order_a_wildcard() {
     let table = table(
         &[],
         vec![web(
@@ -480,7 +480,7 @@ fn wildcards_need_a_certificate_of_one_s_own() {
             .report()
             .problems
             .iter()
-            .any(|problem| problem.text.contains("*.example.com"))
+            .any(|problem| problem.text.contains("--wildcard '*.example.com'"))
     );
 }
 
