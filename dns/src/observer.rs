@@ -1,5 +1,6 @@
 //! The interface through which the DNS server tells the data plane and `skep flows` about external names.
 
+use std::error::Error;
 use std::fmt::Debug;
 use std::net::IpAddr;
 
@@ -22,7 +23,7 @@ pub trait Observer: Debug + Send + Sync {
     ///
     /// # Errors
     /// The addresses could not be admitted. The container then gets SERVFAIL, and retries.
-    fn on_resolved(&self, resolved: &ResolvedName<'_>) -> Result<(), String>;
+    fn on_resolved(&self, resolved: &ResolvedName<'_>) -> Result<(), Box<dyn Error>>;
 
     /// Is called when egress rules keep a query of the container at `client` from being forwarded.
     fn on_denied(&self, client: IpAddr, name: &str);

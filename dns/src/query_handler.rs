@@ -94,7 +94,7 @@ impl Relay {
         match observer.on_resolved(&resolved) {
             Ok(()) => request.relay(response),
             Err(error) => {
-                warn!(%error, name, "cannot admit the addresses of an allowed name");
+                warn!(error = %chain(&*error), name, "cannot admit the addresses of an allowed name");
                 request.empty_reply(ResponseCode::ServFail)
             }
         }

@@ -50,6 +50,7 @@ pub(crate) mod firewall;
 pub(crate) mod floating_ips;
 pub(crate) mod flow_summary;
 pub(crate) mod flow_table_warning;
+pub(crate) mod hash;
 pub mod host_ports;
 pub(crate) mod ingress_ipv6;
 pub mod links;

@@ -1,12 +1,12 @@
 //! Connects the DNS server to network policy. Admits the addresses of allowed names in the data plane, and
 //! passes resolved and denied names on to `skep flows`.
 
+use std::error::Error;
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
 use skep_dns::{Observer, ResolvedName};
 use skep_ebpf_loader::{Datapath, DatapathError, ResolvedAddresses};
-use skep_host::error_format::chain;
 use tokio::sync::broadcast;
 
 use crate::core::flow_summary::DnsEvent;
@@ -52,8 +52,8 @@ impl DnsObserver {
 }
 
 impl Observer for DnsObserver {
-    fn on_resolved(&self, resolved: &ResolvedName<'_>) -> Result<(), String> {
-        self.admit(resolved).map_err(|error| chain(&error))?;
+    fn on_resolved(&self, resolved: &ResolvedName<'_>) -> Result<(), Box<dyn Error>> {
+        self.admit(resolved)?;
         self.publish(|| DnsEvent::Resolved {
             name: resolved.name.to_ascii_lowercase(),
             addresses: resolved.addresses.iter().map(|(address, _)| *address).collect(),

@@ -4,6 +4,8 @@
 //! such a label when a user adds it. A label that is already stored, for example after a migration, only
 //! causes warnings.
 
+mod networks;
+pub mod rules;
 mod scope;
 mod table;
 #[cfg(test)]
@@ -15,9 +17,9 @@ use strsim::osa_distance;
 
 use crate::gateway::{is_gateway, starts_with_ignore_case};
 use crate::state::{ClusterState, node_name};
+pub use networks::parse_networks;
 pub use scope::Scope;
 pub use table::{LABELS, Label};
-pub use value::parse_networks;
 
 const PREFIX: &str = "skep.";
 /// Longer keys get no suggestion, because comparing them is slow.

@@ -12,31 +12,31 @@ use skep_model::{
     Assignments, EGRESS_LABEL, INGRESS_LABEL, NetworkAssignment, NetworkIsolation, PolicyViolation,
     PublishMode, TaskAssignment, TaskState, WorkloadAssignment, v4,
 };
+use skep_orchestrator::labels::rules::{self, Destination, Source, full_names};
 use skep_orchestrator::network::allow_list;
-use skep_orchestrator::network::policy::rules::{self, Destination, Source, full_names};
 use skep_orchestrator::network::policy::{ISOLATE_LABEL, isolation};
 
 use crate::core::driver_records::ConnectedEndpoint;
+use crate::core::hash::hash64;
 use crate::core::ports::protocol_of;
-use crate::core::tables::task_hash;
 
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 const _: () = assert!(MAX_PORT_RANGES == rules::MAX_PORT_RANGES);
 
 fn service_identity(name: &str) -> u64 {
-    task_hash(&format!("service/{name}"))
+    hash64(&format!("service/{name}"))
 }
 
 fn container_identity(name: &str) -> u64 {
-    task_hash(&format!("container/{name}"))
+    hash64(&format!("container/{name}"))
 }
 
 fn stack_identity(name: &str) -> u64 {
-    task_hash(&format!("stack/{name}"))
+    hash64(&format!("stack/{name}"))
 }
 
 fn pattern_identity(pattern: &str) -> u64 {
-    task_hash(&format!("dns/{pattern}"))
+    hash64(&format!("dns/{pattern}"))
 }
 
 /// The identities of a workload's service and stack. A workload outside of a stack is a stack of its own.

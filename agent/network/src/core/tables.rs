@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use ring::digest;
 use skep_ebpf_loader::{
     EndpointEntry, LocalEndpoint, NetworkEntry, NodeEntry, PublishedEntry, PublishedTask, ServiceEntry,
     Tables, UplinkEntry, published,
@@ -25,6 +24,7 @@ use skep_orchestrator::network::ingress_ipv6;
 use crate::core::constants::RESOLVER;
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::floating_ips::{self, Placements};
+use crate::core::hash::hash64;
 use crate::core::links::network_mtu;
 use crate::core::ports::{Port, protocol_of};
 use crate::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
@@ -175,15 +175,9 @@ pub fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
     assignments
 }
 
-/// Hashes a task's id to the first 8 bytes, big-endian, of its SHA-256 (FIPS 180-4). All nodes of all
-/// versions must compute the same hash, because it decides which task gets a connection to a published port.
+/// Hashes a task's id. The hash decides which task gets a connection to a published port.
 pub fn task_hash(task_id: &str) -> u64 {
-    let digest = digest::digest(&digest::SHA256, task_id.as_bytes());
-    digest
-        .as_ref()
-        .iter()
-        .take(8)
-        .fold(0, |hash, &byte| (hash << 8) | u64::from(byte))
+    hash64(task_id)
 }
 
 /// The overlay networks by id. The data plane does not handle other networks.

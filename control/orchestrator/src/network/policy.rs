@@ -1,7 +1,6 @@
-//! Reads and validates the labels of network policy, and builds the policy's assignments. `policy/rules.rs`
+//! Reads and validates the labels of network policy, and builds the policy's assignments. `labels/rules.rs`
 //! has the syntax of rules, and `docs/guides/network-policy.md` their meaning.
 
-pub mod rules;
 #[cfg(test)]
 mod tests;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 
+use super::networks::parse_networks;
 use crate::gateway;
-use crate::labels::parse_networks;
 
 /// The value that allows nothing.
 pub const NONE: &str = "none";
