@@ -110,11 +110,12 @@ pub fn client_address(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpA
     if !is_trusted(peer) {
         return peer;
     }
-    let path = headers.get(FORWARDED_FOR).and_then(|path| path.to_str().ok());
+    // A proxy may add a line of its own after the client's lines, and those may hold any bytes.
+    let lines = headers.get_all(FORWARDED_FOR).iter().rev();
     let mut client = peer;
-    for hop in path.unwrap_or_default().rsplit(',') {
+    for hop in lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')) {
         // An entry that is not an address ends the search, because nothing before it can be trusted.
-        let Ok(address) = hop.trim().parse::<IpAddr>() else {
+        let Ok(address) = String::from_utf8_lossy(hop).trim().parse::<IpAddr>() else {
             break;
         };
         client = address.to_canonical();
