@@ -17,6 +17,7 @@
 //! - [`peer_addresses`]: chooses between the public and the local address of a node behind NAT.
 //! - [`problems`]: problems of the node's network, and their remedies.
 //! - [`allow_lists`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
+//! - [`deny_list`]: the clients that are exempt from bans, and the firewall table for bans.
 //! - [`source_ports`]: keeps outgoing connections from using published ports.
 //! - [`flow_table_warning`]: decides when the flow table is nearly full.
 //! - [`tunnel`]: the peers and keys of encrypted networks, and key rotation.
@@ -42,6 +43,7 @@ pub(crate) mod bridges;
 pub mod connectivity;
 pub mod constants;
 pub(crate) mod container_rules;
+pub(crate) mod deny_list;
 pub(crate) mod dns_rate_limit;
 pub mod dns_records;
 pub(crate) mod dns_zones;

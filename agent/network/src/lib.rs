@@ -17,6 +17,7 @@ mod bridges;
 mod connectivity;
 pub mod core;
 mod default_routes;
+mod deny_list;
 mod dns_observer;
 mod driver;
 mod egress_ipv6;

@@ -30,6 +30,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use crate::core::bridges::missing_aliases;
 use crate::core::constants::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
+use crate::core::deny_list::{DenyRules, DenyTable};
 use crate::core::driver_records::{Bridges, ConnectedEndpoint};
 use crate::core::firewall::{FirewallInputs, dedicated_ports, script};
 use crate::core::floating_ips::{Placements, placements};
@@ -40,12 +41,14 @@ use crate::core::problems::{self, Problem, Problems};
 use crate::core::tables::{self, Inputs};
 use crate::core::uplinks::{other_addresses, primary_addresses, source_address, uplinks};
 use crate::core::{allow_lists, dns_records, peer_addresses, port_forwarding, source_ports};
+use crate::deny_list::DenyListWriter;
 use crate::driver::{ApplyRequest, Driver};
 use crate::egress_ipv6::EgressIpv6;
 use crate::firewall_watcher::FirewallStatus;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::io::raw_socket;
 use crate::gateway::core::config::build_config;
+use crate::gateway::core::input::GatewayInput;
 use crate::ingress_ipv6::IngressIpv6;
 use crate::io::links::NodeLinks;
 use crate::io::namespace::Namespace;
@@ -105,7 +108,7 @@ pub struct Sinks {
     pub outage: watch::Sender<String>,
     pub dns: watch::Sender<Arc<skep_dns::Table>>,
     /// The gateway's input; `None` if no gateway task runs on this node.
-    pub gateway: watch::Sender<Option<Arc<skep_gateway::feed::Feed>>>,
+    pub gateway: watch::Sender<Option<Arc<GatewayInput>>>,
     /// The host's upstream name servers.
     pub name_servers: watch::Sender<Vec<SocketAddr>>,
     pub probe_input: watch::Sender<Arc<ProbeSpec>>,
@@ -170,6 +173,7 @@ pub struct NetworkReconciler {
     pub sources: Sources,
     pub sinks: Sinks,
     pub port_guards: PortGuards,
+    pub deny_list: DenyListWriter,
     pub ingress_ipv6: IngressIpv6,
     pub egress_ipv6: EgressIpv6,
     pub zones: external_dns::ZoneServer,
@@ -196,6 +200,7 @@ impl NetworkReconciler {
         ));
         let announcer = flow_routes::maintain(self.routes.subscribe(), self.routes_problem.clone());
         let mut announcer = std::pin::pin!(announcer);
+        let mut deny_table = std::pin::pin!(self.deny_list.maintain_table());
         let mut link_due = None;
         let mut link_pause = LINK_DEBOUNCE;
         let mut desired_open = true;
@@ -248,6 +253,7 @@ impl NetworkReconciler {
                 _ = tick.tick() => self.full_check_due = true,
                 never = &mut collector => match never {},
                 never = &mut announcer => match never {},
+                never = &mut deny_table => match never {},
             }
             // All queued requests are collected, so that one update serves them all.
             while let Ok(request) = self.sources.apply_requests.try_recv() {
@@ -387,6 +393,12 @@ impl NetworkReconciler {
             }
             Err(error) => problems.push(error.to_string()),
         }
+        let bans = DenyRules::new(&desired.assignments);
+        if let Err(error) = block_in_place(|| self.deny_list.sync_maps(&mut self.datapath, &bans)) {
+            problems.push(format!("the deny list is not up to date on this node: {error}"));
+        }
+        publish(&self.deny_list.table, Some(DenyTable::new(&bans, &built.tables)));
+        problems.extend(self.deny_list.problem.borrow().clone());
         let report = block_in_place(|| self.datapath.sync(&built.tables))?;
         // When a dead node returns, the load balancer chooses its tasks again. Flows that went to other tasks
         // meanwhile must then be announced.
@@ -408,8 +420,9 @@ impl NetworkReconciler {
         self.sinks.dns.send_replace(dns.clone());
         self.resolvers.sync(&locals, &dns);
         problems.extend(self.resolvers.problems());
-        let gateway_config = build_config(&visible, &locals).map(Arc::new);
-        publish(&self.sinks.gateway, gateway_config);
+        let gateway_config = build_config(&visible, &locals);
+        let gateway_input = gateway_config.map(|feed| Arc::new(GatewayInput::new(feed, &visible, &bans)));
+        publish(&self.sinks.gateway, gateway_input);
         publish(&self.sinks.probe_input, probe_input(desired));
         let index = self.config.self_index;
         self.zones
@@ -555,6 +568,7 @@ impl NetworkReconciler {
             self.datapath = block_in_place(|| Datapath::open_at(config, hook))?;
             self.routes.send_replace(Arc::new(self.datapath.flow_routes()?));
             self.links = links;
+            self.deny_list.maps = None;
         }
         Ok(())
     }

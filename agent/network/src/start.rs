@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::constants::{NAMESPACE_FILE, RESOLVER};
 use crate::core::links::{TUNNEL_NAME, overlay_mtu};
+use crate::deny_list::DenyListWriter;
 use crate::dns_observer::DnsObserver;
 use crate::driver::DataPlaneHandle;
 use crate::egress_ipv6::EgressIpv6;
@@ -135,6 +136,7 @@ pub async fn start(
         sources,
         sinks,
         port_guards: PortGuards::default(),
+        deny_list: DenyListWriter::default(),
         egress_ipv6: EgressIpv6::default(),
         ingress_ipv6: IngressIpv6::new(&driver.connected_endpoints().borrow()),
         zones,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use skep_host::error_format::chain;
 use skep_host::io::system;
+use skep_model::DenyList;
 use skep_model::desired_state::DesiredState;
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
@@ -27,6 +28,8 @@ pub struct Storage {
     state_dir: PathBuf,
     /// The newest assignments that are not on disk yet.
     unwritten: Option<DesiredState>,
+    /// See [`AssignmentCache::store_changes`]. The write in flight holds it.
+    deny_file: DenyList,
     /// The write in flight. There is at most one, even if the disk hangs.
     job: Option<JoinHandle<WriteOutcome>>,
     is_stalled: bool,
@@ -36,6 +39,7 @@ pub struct Storage {
 
 struct WriteOutcome {
     unwritten: Option<DesiredState>,
+    deny_file: DenyList,
     problem: Option<String>,
 }
 
@@ -44,6 +48,7 @@ impl Storage {
         Storage {
             state_dir: state_dir.to_path_buf(),
             unwritten: None,
+            deny_file: DenyList::new(),
             job: None,
             is_stalled: false,
             reporter,
@@ -64,9 +69,10 @@ impl Storage {
             let job = self.job.get_or_insert_with(|| {
                 let state_dir = self.state_dir.clone();
                 let desired = self.unwritten.take();
+                let deny_file = std::mem::take(&mut self.deny_file);
                 let was_low = self.reporter.problem(Component::Storage).is_some();
                 self.writes
-                    .spawn_blocking(move || write(&state_dir, desired, was_low))
+                    .spawn_blocking(move || write(&state_dir, desired, deny_file, was_low))
             });
             let limit = if self.is_stalled {
                 STALLED_WRITE_TIMEOUT
@@ -80,6 +86,7 @@ impl Storage {
             };
             (self.job, self.is_stalled) = (None, false);
             let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+            self.deny_file = done.deny_file;
             let is_stuck = done.unwritten.is_some();
             self.unwritten = self.unwritten.take().or(done.unwritten);
             self.report_problem(done.problem);
@@ -105,9 +112,16 @@ fn describe_dir(state_dir: &Path) -> String {
 
 /// Writes the assignments and checks the disk space. Blocks. If the disk is full, that is reported instead of
 /// the failed write.
-fn write(state_dir: &Path, desired: Option<DesiredState>, was_low: bool) -> WriteOutcome {
+fn write(
+    state_dir: &Path,
+    desired: Option<DesiredState>,
+    mut deny_file: DenyList,
+    was_low: bool,
+) -> WriteOutcome {
     let cache = AssignmentCache::new(state_dir);
-    let failed = desired.as_ref().and_then(|desired| cache.store(desired).err());
+    let failed = desired
+        .as_ref()
+        .and_then(|desired| cache.store_changes(desired, &mut deny_file).err());
     let shortage = match system::disk_space(state_dir) {
         Ok(space) => space
             .shortage(was_low)
@@ -116,6 +130,7 @@ fn write(state_dir: &Path, desired: Option<DesiredState>, was_low: bool) -> Writ
     };
     WriteOutcome {
         unwritten: desired.filter(|_| failed.is_some()),
+        deny_file,
         problem: shortage.or(failed.map(|error| chain(&error))),
     }
 }

@@ -15,6 +15,7 @@ mod cron;
 mod daemon;
 mod dashboard;
 mod dashboard_stream;
+mod deny_list;
 mod dns;
 mod events;
 mod explain;

@@ -15,8 +15,8 @@ use crate::proxy::{ApiRequest, proxy_request};
 use crate::remote_containers::{self, Caller, caller_uid};
 use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::{
-    Api, containers, cron, dashboard, dashboard_stream, dns, events, explain, flows, gateway, ingress,
-    join_tokens, logs, metrics, migration, networks, nodes, policy, port_forward, resource_usage,
+    Api, containers, cron, dashboard, dashboard_stream, deny_list, dns, events, explain, flows, gateway,
+    ingress, join_tokens, logs, metrics, migration, networks, nodes, policy, port_forward, resource_usage,
     secret_contents, secrets_configs, services, swarm, swarm_backup, system, tasks, upgrade, volumes,
 };
 
@@ -62,6 +62,11 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("POST", ["skep", "ingress", "ipv6"]) => ingress::set_ipv6(api, call.request.into_body()).await,
         ("GET", ["skep", "ingress", "allow"]) => ingress::allowed(api).await,
         ("POST", ["skep", "ingress", "allow"]) => ingress::allow(api, call.request.into_body()).await,
+        ("GET", ["skep", "ingress", "deny"]) => deny_list::list(api, &query).await,
+        ("POST", ["skep", "ingress", "deny"]) => deny_list::add(api, call.request.into_body()).await,
+        ("POST", ["skep", "ingress", "deny", "remove"]) => {
+            deny_list::remove(api, call.request.into_body()).await
+        }
         ("GET", ["skep", "swarm", "encrypt"]) => swarm::encryption(api).await,
         ("POST", ["skep", "swarm", "encrypt"]) => swarm::encrypt(api, call.request.into_body()).await,
         ("GET", ["skep", "policy"]) => policy::list(api).await,

@@ -15,6 +15,7 @@
 //! | [`membership_repair`] | state, Raft membership | Raft membership |
 //! | [`root_rotation`] | state | `FinishRootRotation` |
 //! | [`upgrade`] | state | `RaiseLevel` |
+//! | [`ban_expiry`] | state | `UpdateDenyList` |
 //! | [`audit`] | hashes of the managers' states | Raft membership |
 //! | [`commit_broadcast`] | state | the newest committed index, to nodes |
 //! | [`stale_joins`] | state, Raft membership | `RemoveNode` |
@@ -22,6 +23,7 @@
 //! | [`old_contents`] | state | `ExpireContents` |
 
 pub mod audit;
+pub mod ban_expiry;
 pub mod clock_skew;
 pub mod commit_broadcast;
 pub mod dispatcher;
@@ -149,6 +151,7 @@ impl LeaderRunner {
         loops.spawn(membership_repair::repair(group(), members(), self.joins.clone()));
         loops.spawn(root_rotation::finish(proposer()));
         loops.spawn(upgrade::finish(proposer()));
+        loops.spawn(ban_expiry::expire(proposer()));
         loops.spawn(old_contents::expire(proposer()));
         loops.spawn(audit::watch(self.audit.clone()));
         loops.spawn(commit_broadcast::broadcast(group(), dispatcher()));

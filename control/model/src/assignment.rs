@@ -139,6 +139,9 @@ pub struct PeerAssignment {
     /// The node's label `skep.network.site`.
     #[prost(string, optional, tag = "11")]
     pub site: Option<String>,
+    /// The node's advertised address, if the node has a separate data path address.
+    #[prost(message, optional, tag = "15")]
+    pub advertised_address: Option<Address>,
 }
 
 #[derive(Clone, PartialEq, Message)]

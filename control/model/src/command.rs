@@ -20,6 +20,7 @@ use super::volume_record::*;
 use crate::address::Address;
 use crate::cluster::ClusterSpec;
 use crate::cron::RunService;
+use crate::deny_list::UpdateDenyList;
 use crate::network::NetworkSpec;
 use crate::policy::IsolateNetwork;
 use crate::time::Timestamp;
@@ -34,7 +35,7 @@ pub struct Command {
     pub now: Timestamp,
     #[prost(
         oneof = "Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 80"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 35, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 80"
     )]
     pub change: Option<Change>,
     /// The idempotency key, which distinguishes a retried command from a new command with the same content.
@@ -122,6 +123,8 @@ pub enum Change {
     RotateProbeKey(RotateProbeKey),
     #[prost(message, tag = "31")]
     RunService(RunService),
+    #[prost(message, tag = "35")]
+    UpdateDenyList(UpdateDenyList),
     #[prost(message, tag = "50")]
     ImportService(Box<ImportService>),
     #[prost(message, tag = "44")]

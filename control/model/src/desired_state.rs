@@ -54,6 +54,12 @@ impl DesiredState {
             false => (*self.assignments).clone(),
         };
         assignments.apply(&message.changes);
+        // A new session sends all shards again. Shards that share their memory are cheap to compare.
+        for (id, shard) in assignments.deny_list.iter_mut().filter(|_| complete) {
+            if let Some(known) = self.assignments.deny_list.get(id) {
+                shard.bans.share_with(&known.bans);
+            }
+        }
         Ok(DesiredState {
             node_id: self.node_id.clone(),
             assignments: Arc::new(assignments),

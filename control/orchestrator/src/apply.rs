@@ -8,6 +8,7 @@ mod attachment;
 mod cluster;
 mod context;
 mod cron;
+mod deny_list;
 mod feature_level;
 mod floating_ip;
 mod import;
@@ -115,6 +116,7 @@ impl ClusterState {
             Change::RemoveJoinToken(c) => join_token::remove(self, at, c),
             Change::RotateProbeKey(c) => probe_key::rotate(self, at, c),
             Change::RunService(c) => cron::run(self, at, c),
+            Change::UpdateDenyList(c) => deny_list::update(self, at, c),
             Change::StartMoves(c) => volume_moves::start(self, at, c),
             Change::CancelMove(c) => volume_moves::cancel(self, at, c),
             Change::ReportMove(c) => volume_moves::report(self, at, c),

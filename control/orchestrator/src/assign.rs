@@ -22,7 +22,7 @@ use super::state::*;
 use crate::network::allow_list::AllowLists;
 use crate::network::encryption::{self, EncryptionPeers};
 use crate::network::port_limit::fill_dynamic;
-use crate::network::{affinity, container_routers, dns_zones, ingress_ipv6, policy};
+use crate::network::{affinity, container_routers, deny_list, dns_zones, ingress_ipv6, policy};
 use crate::volume::{backups, moves, replication};
 use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
@@ -37,8 +37,9 @@ pub fn is_withdrawn(task: &Task) -> bool {
 /// Builds all assignments of a node. `released` holds the ids of the stopping tasks to which no node sends
 /// new connections any more.
 ///
-/// - Every node gets the swarm, all nodes, all published services with their serving tasks, and all floating
-///   IPs. A node gets another node's WireGuard keys only if the two share an encrypted network.
+/// - Every node gets the swarm, all nodes, all published services with their serving tasks, the deny list,
+///   and all floating IPs. A node gets another node's WireGuard keys only if the two share an encrypted
+///   network.
 /// - A node gets the networks of its plain containers and unfinished tasks, including their services and
 ///   endpoints. The ingress network has no such entries: it has no DNS names, and the published services
 ///   already list its tasks.
@@ -93,6 +94,9 @@ pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) 
             .into_iter()
             .for_each(|assignment| assignments.put(assignment));
     }
+    for shard in state.deny_list.values() {
+        assignments.put(DenyShard::clone(shard));
+    }
     if live_tasks(state, node_id).any(runs_gateway) {
         assignments.extend([gateway::assignments(state)]);
     }
@@ -110,6 +114,11 @@ fn common_assignments(state: &ClusterState) -> Assignments {
     let mut assignments = dns_zones::assignments(state);
     for ports in policy::restricted_ports(state) {
         assignments.put(ports);
+    }
+    if !state.deny_list.is_empty() {
+        for network in deny_list::trusted_proxies(state).map(Address::from) {
+            assignments.put(TrustedProxyAssignment { network });
+        }
     }
     floating_ips(state)
         .into_iter()
@@ -243,6 +252,7 @@ fn peer_assignment(node: &Node) -> PeerAssignment {
         client_addresses: dns_zones::client_addresses(&node.spec.labels),
         local_address: description.and_then(|d| d.local_address.parse().ok()),
         site: node.spec.labels.get(SITE_LABEL).cloned(),
+        advertised_address: node.address.parse().ok().filter(|_| node.address != *underlay),
     }
 }
 

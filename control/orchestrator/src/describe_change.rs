@@ -27,6 +27,7 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::UpdateCluster(_) => "update the swarm".to_string(),
         Change::CreateFloatingIp(c) => format!("create floating IP {}", c.spec.address),
         Change::RemoveFloatingIp(c) => format!("remove floating IP {}", c.id),
+        Change::UpdateDenyList(c) if *c != UpdateDenyList::default() => "change the deny list".to_string(),
         Change::SetBackupRepository(_) => "set the backup repository".to_string(),
         _ => return None,
     };

@@ -62,6 +62,7 @@ fn required_level(change: &Change) -> u32 {
         | Change::CreateJoinToken(_)
         | Change::RemoveJoinToken(_)
         | Change::RotateProbeKey(_)
+        | Change::UpdateDenyList(_)
         | Change::StartMoves(_)
         | Change::CancelMove(_)
         | Change::ReportMove(_)

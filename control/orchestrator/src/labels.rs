@@ -17,6 +17,7 @@ use strsim::osa_distance;
 
 use crate::gateway::{is_gateway, starts_with_ignore_case};
 use crate::state::{ClusterState, node_name};
+pub(crate) use networks::parse_network;
 pub use networks::parse_networks;
 pub use scope::Scope;
 pub use table::{LABELS, Label};

@@ -5,6 +5,7 @@ pub(crate) mod affinity;
 pub mod allow_list;
 pub mod connectivity;
 pub mod container_routers;
+pub mod deny_list;
 pub mod dns_zones;
 pub mod encryption;
 pub mod ingress_ipv6;

@@ -53,6 +53,8 @@ struct Snapshot {
     configs: Vec<Payload>,
     #[prost(message, repeated, tag = "17")]
     responses: Vec<ProposerRecord>,
+    #[prost(message, repeated, tag = "26")]
+    deny_list: Vec<DenyShard>,
     #[prost(message, repeated, tag = "30")]
     volume_moves: Vec<VolumeMove>,
     #[prost(message, optional, tag = "32")]
@@ -129,6 +131,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         secrets: records(&state.secrets),
         configs: records(&state.configs),
         responses: state.responses.records(),
+        deny_list: records(&state.deny_list),
         volume_moves: records(&state.volume_moves),
         volumes: records(&state.volumes),
         volume_scans: state.volume_scans.clone(),
@@ -181,6 +184,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
         configs: by_id(snapshot.configs, |c| &c.id),
         subnet_cache: SubnetCache::default(),
         responses: snapshot.responses.into_iter().collect(),
+        deny_list: by_id(snapshot.deny_list, |shard| &shard.id),
         volume_moves: by_id(snapshot.volume_moves, |volume_move| &volume_move.id),
         volumes: by_id(snapshot.volumes, |volume| &volume.id),
         volume_scans: snapshot.volume_scans,

@@ -30,6 +30,8 @@ pub struct ClusterState {
     pub networks: Table<Network>,
     pub attachments: Table<Attachment>,
     pub floating_ips: Records<FloatingIp>,
+    /// The shards of the deny list of published ports. No shard is empty.
+    pub deny_list: Records<DenyShard>,
     pub secrets: Records<Payload>,
     pub configs: Records<Payload>,
     /// The last node index that was assigned. It never decreases.

@@ -66,6 +66,8 @@ drop_reasons! {
     RouteTableFull = 37, "table of flow routes full (connections that are older than a scaling may end)";
     /// Too many packets needed a search for their flow's node. The client retransmits the packet.
     SearchLimit = 38, "too many packets of unknown flows just after a service changed";
+    /// The client is in the deny list. Its packets are treated as for `NotAllowed`.
+    Banned = 39, "client that is banned from published ports (skep ingress deny)";
     NoTunnel = 40, "encrypted network, and no key of the other node is known here";
     WrongWay = 41, "overlay packet of an encrypted network outside the tunnel, or the other way round";
     Isolated = 44, "to another stack on an isolated network (skep net isolate)";

@@ -333,6 +333,8 @@ pub mod published {
     pub const PASSED: u32 = 16;
     /// The port may have had [`PASSED`] earlier. TCP connections from that time still go to the firewall.
     pub const WAS_PASSED: u32 = 32;
+    /// The deny list has entries, so the programs look up each client.
+    pub const DENY_LIST: u32 = 1 << 15;
 }
 
 /// The key of `ALLOWED`: one allowed prefix of client addresses, in a numbered set. See

@@ -3,6 +3,7 @@
 //!
 //! - `attachments` attaches and upgrades the programs.
 //! - `publish` writes published ports.
+//! - `deny_list` writes the banned clients.
 //! - `flows` counts and expires flows.
 //! - `liveness` records dead nodes, and the active node of each floating IP.
 //! - `policy` admits resolved addresses, and counts violations.
@@ -11,6 +12,7 @@
 //! - `route_announcer` announces flows that are not on the node that their hash selects.
 
 mod attachments;
+mod deny_list;
 mod dsr_test_packets;
 mod flow_sampling;
 mod flows;

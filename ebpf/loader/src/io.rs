@@ -13,6 +13,7 @@ pub mod kernel;
 mod link_update;
 pub mod maps;
 pub mod netns;
+pub mod network_set;
 pub mod packet_socket;
 mod program_cache;
 pub mod program_loader;

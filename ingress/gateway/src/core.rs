@@ -8,13 +8,14 @@
 //! - [`middlewares`] implements passwords, redirects, headers and limits. [`middleware_chain`] runs a
 //!   router's middlewares.
 //! - [`framing`] refuses ambiguous requests. [`request_target`] percent-encodes request targets.
-//!   [`forwarding_headers`] sets the forwarding headers.
+//!   [`forwarding_headers`] sets the forwarding headers. [`deny_list`] holds the banned clients.
 //! - [`load_balancing`] chooses a task. [`compression`] chooses the responses to compress. [`eviction`]
 //!   chooses what a full gateway evicts.
 //! - [`settings`] reads the labels `skep.gateway.*`. [`table`] finds the router for a request.
 //! - [`request_counters`] counts requests, and [`report`] describes the routes for users.
 
 pub(crate) mod compression;
+pub(crate) mod deny_list;
 pub(crate) mod eviction;
 pub(crate) mod forwarding_headers;
 pub(crate) mod framing;

@@ -8,7 +8,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use skep_model::address::network_texts;
 
 pub type Labels = BTreeMap<String, String>;
 /// Maps each lowercase host name to what it resolves to. Names that are not listed are resolved through DNS.
@@ -26,6 +28,21 @@ pub struct Feed {
     pub services: Vec<ExposedService>,
     pub certificates: Vec<Certificate>,
     pub challenges: Vec<Challenge>,
+    /// The changes of the deny list. Unlike the other fields, this one builds on the previous feed.
+    pub bans: DenyUpdate,
+}
+
+/// The changes of the deny list since the previous feed on the same connection. The first feed adds all bans.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DenyUpdate {
+    #[serde(with = "network_texts")]
+    pub added: Vec<IpNet>,
+    #[serde(with = "network_texts")]
+    pub removed: Vec<IpNet>,
+    /// All clients to which bans do not apply.
+    #[serde(with = "network_texts")]
+    pub exempt: Vec<IpNet>,
 }
 
 /// A service whose labels define a route.

@@ -1,6 +1,7 @@
 //! Runs the docker CLI, `skep` and test programs on a node or in its containers. See `node.rs` for how long a
 //! command may take.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -52,13 +53,17 @@ impl Node {
 
     /// The command that [`Self::skep`] runs.
     pub fn skep_command(&self, arguments: &[&str]) -> Result<Command> {
-        let binary = self.settings.agent.as_ref().context("no agent here")?;
-        let mut command = self.space()?.command(binary);
+        let mut command = self.space()?.command(self.agent_program()?);
         command
             .args(arguments)
             .env_remove("DOCKER_HOST")
             .env("DOCKER_CONTEXT", "default");
         Ok(command)
+    }
+
+    /// The path of the program `skep`.
+    pub fn agent_program(&self) -> Result<&Path> {
+        self.settings.agent.as_deref().context("no agent here")
     }
 
     /// Runs a program on the node itself.

@@ -17,10 +17,10 @@ pub const TESTS: &[Test<Fixture>] = &[(
 const PORT: u16 = 8092;
 const HOST_PORT: u16 = 8093;
 /// Another address of the client.
-const OTHER: &str = "192.168.50.249";
-const BROADCAST: &str = "192.168.50.255";
+pub const OTHER: &str = "192.168.50.249";
+pub const BROADCAST: &str = "192.168.50.255";
 /// The IPv6 addresses of the client (the first of them is allowed), and of the third node.
-const V6: [&str; 3] = ["fd00:50::a", "fd00:50::b", "fd00:50::3"];
+pub const V6: [&str; 3] = ["fd00:50::a", "fd00:50::b", "fd00:50::3"];
 /// The two ends of a link between the client and the first node, without a default route.
 const VPN: [&str; 2] = ["10.99.0.1", "10.99.0.2"];
 
@@ -42,7 +42,7 @@ fn answer(fixture: &Fixture, to: &str, port: u16) -> Result<String> {
 }
 
 /// Waits until each source gets its expected result at `to`.
-fn expect(fixture: &Fixture, to: &str, port: u16, wanted: [(&str, &str); 2]) -> Result<()> {
+pub fn expect(fixture: &Fixture, to: &str, port: u16, wanted: [(&str, &str); 2]) -> Result<()> {
     until(&format!("{wanted:?} at {to}:{port}"), DEFAULT_TIMEOUT, || {
         for (source, wanted) in wanted {
             let heard = connect_from(fixture, source, to, port)?;
@@ -115,7 +115,7 @@ fn only_clients_that_are_allowed_connect(fixture: &Fixture) -> Result<()> {
 
 /// `addresses` has the arguments of `tricks.py` for an allowed and for a blocked client. `ways` lists the
 /// tricks that reach the port.
-fn no_trick_is_a_way_around(
+pub fn no_trick_is_a_way_around(
     fixture: &Fixture,
     port: u16,
     addresses: [Vec<&str>; 2],

@@ -5,6 +5,7 @@
 //! only if a guarantee is broken.
 
 mod allow_list;
+mod deny_list;
 mod dns_zones;
 mod ecmp;
 mod failover;
@@ -33,6 +34,7 @@ fn main() -> ExitCode {
         fixture::TESTS,
         modes::TESTS,
         allow_list::TESTS,
+        deny_list::TESTS,
         dns_zones::TESTS,
         ecmp::TESTS,
         handover::TESTS,

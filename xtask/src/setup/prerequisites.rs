@@ -266,6 +266,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Tests,
+        name: "fail2ban",
+        reason: "runs the action in packaging/fail2ban",
+        source: Source::Packages(&["fail2ban"]),
+        is_installed: || in_path("fail2ban-server"),
+    },
+    Prerequisite {
+        purpose: Purpose::Tests,
         name: "BIRD",
         reason: "exports the agent's anycast routes by BGP",
         source: Source::Packages(&["bird2"]),

@@ -1,5 +1,7 @@
 //! `skep ingress`: shows and sets which clients may connect to published ports.
 
+mod deny;
+
 use clap::Subcommand;
 use skep_client::output::Output;
 use skep_model::api::ingress::{AllowLists, SetAllowList, SetIpv6};
@@ -19,6 +21,8 @@ pub enum IngressCommand {
         #[command(flatten)]
         output: Output,
     },
+    /// Ban clients from all published ports, on all nodes. Nodes and trusted proxies are never banned
+    Deny(deny::DenyArgs),
     /// Show or set whether published ports accept IPv6 clients. A service's label skep.ingress.ipv6 takes
     /// precedence
     Ipv6 {
@@ -44,6 +48,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
         IngressCommand::Allow { networks, output } => {
             output.output.print(&allow(&networks).await?, tables::allowed)
         }
+        IngressCommand::Deny(args) => deny::run(args).await,
         IngressCommand::Ipv6 { command, output } => {
             let response = match command {
                 Some(command) => {

@@ -22,9 +22,10 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
     allowed.iter().map(|address| address.net()).collect()
 }
 
-/// Returns the data plane entries for host-mode ports that have an allow list. Each port gets one entry for
-/// the node's own addresses, and one for each dedicated floating IP. A dedicated address needs its own
-/// entries, because the eBPF programs use no other entries for that address.
+/// Returns the data plane entries for host-mode ports that have an allow list, or for all of them while
+/// there are bans. Each port gets one entry for the node's own addresses, and one for each dedicated floating
+/// IP. A dedicated address needs its own entries, because the eBPF programs use no other entries for that
+/// address.
 pub fn host_entries(assignments: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskAssignment> = BTreeMap::new();
     for task in assignments.tasks.values() {
@@ -39,7 +40,10 @@ pub fn host_entries(assignments: &Assignments, ingress: &[IngressEntry]) -> Vec<
     let dedicated = ingress.iter().filter(|entry| entry.dedicated);
     let dedicated = dedicated.map(|entry| Some(entry.address));
     let addresses: Vec<Option<IpAddr>> = [None].into_iter().chain(dedicated).collect();
-    let limited = tasks.iter().filter(|(_, task)| !task.allowed.is_empty());
+    let has_bans = !assignments.deny_list.is_empty();
+    let limited = tasks
+        .iter()
+        .filter(|(_, task)| has_bans || !task.allowed.is_empty());
     let mut lists: BTreeMap<&str, Arc<[IpNet]>> = BTreeMap::new();
     let no_tasks: Arc<[PublishedTask]> = Arc::new([]);
     let mut entries = Vec::new();
@@ -75,10 +79,32 @@ fn host_ports(task: &TaskAssignment) -> impl Iterator<Item = Port> {
 
 /// The addresses on which a port is served: one floating IP, or all addresses of one family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum AddressScope {
+pub enum AddressScope {
     Address(IpAddr),
     V4,
     V6,
+}
+
+impl AddressScope {
+    /// Returns the nft expression for packets to these addresses. It also matches broadcasts and multicasts,
+    /// because UDP sockets receive them.
+    pub fn destination(self) -> String {
+        const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
+        match self {
+            AddressScope::Address(IpAddr::V4(address)) => format!("ip daddr {address}"),
+            AddressScope::Address(IpAddr::V6(address)) => format!("ip6 daddr {address}"),
+            AddressScope::V4 => format!("meta nfproto ipv4 {TYPES}"),
+            AddressScope::V6 => format!("meta nfproto ipv6 {TYPES}"),
+        }
+    }
+}
+
+/// Returns each published port with the addresses on which it is served.
+pub fn scoped_ports(tables: &Tables) -> impl Iterator<Item = (AddressScope, &PublishedEntry)> {
+    let v4 = tables.published.iter().map(|entry| (AddressScope::V4, entry));
+    let v6 = tables.published_v6.iter().map(|entry| (AddressScope::V6, entry));
+    v4.chain(v6)
+        .map(|(family, entry)| (entry.floating_ip.map_or(family, AddressScope::Address), entry))
 }
 
 /// Returns the firewall chains that enforce allow lists in the node's stack; empty if no port has a list.
@@ -88,10 +114,7 @@ enum AddressScope {
 /// cannot parse. Examples are packets with many IPv6 headers or stacked VLAN tags. The stack would deliver
 /// these to a host-mode port, or to the mesh.
 pub fn chain(tables: &Tables) -> String {
-    let v4 = tables.published.iter().map(|entry| (AddressScope::V4, entry));
-    let v6 = tables.published_v6.iter().map(|entry| (AddressScope::V6, entry));
-    let limited: Vec<_> = v4
-        .chain(v6)
+    let limited: Vec<_> = scoped_ports(tables)
         .filter(|(_, entry)| !entry.allowed.is_empty())
         .collect();
     if limited.is_empty() {
@@ -103,9 +126,8 @@ pub fn chain(tables: &Tables) -> String {
     for shared in limited.chunk_by(|(_, first), (_, other)| Arc::ptr_eq(&first.allowed, &other.allowed)) {
         let next = lists.len();
         let list = *lists.entry(&shared[0].1.allowed).or_insert(next);
-        for (family, entry) in shared {
-            let scope = entry.floating_ip.map_or(*family, AddressScope::Address);
-            let numbers = ports.entry((scope, entry.protocol)).or_default();
+        for (scope, entry) in shared {
+            let numbers = ports.entry((*scope, entry.protocol)).or_default();
             numbers.insert(entry.published_port, list);
         }
     }
@@ -113,10 +135,19 @@ pub fn chain(tables: &Tables) -> String {
         .iter()
         .map(|(allowed, list)| list_chain(*list, allowed))
         .collect();
+    let rules = ports
+        .iter()
+        .map(|(key, numbers)| (key.0, dispatch_rule(*key, numbers)));
+    lists + &base_chain(tables, &Vec::from_iter(rules))
+}
+
+/// Returns the chain that applies `port_rules` to the packets of outside clients. Each rule comes with the
+/// addresses that it matches.
+pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> String {
     let rules = |is_dedicated: bool| -> String {
-        let ports = ports.iter();
-        let ports = ports.filter(|((scope, _), _)| matches!(scope, AddressScope::Address(_)) == is_dedicated);
-        ports.map(|(key, numbers)| dispatch_rule(*key, numbers)).collect()
+        let rules = port_rules.iter();
+        let rules = rules.filter(|(scope, _)| matches!(scope, AddressScope::Address(_)) == is_dedicated);
+        rules.map(|(_, rule)| rule.as_str()).collect()
     };
     let dedicated_rules = rules(true);
     let other_rules = rules(false);
@@ -134,7 +165,7 @@ pub fn chain(tables: &Tables) -> String {
     // its connection. The client then sends a reset of its own, which tells the task that the connection is
     // over.
     format!(
-        "{lists}\tchain skep_limits {{
+        "\tchain skep_limits {{
 \t\ttype filter hook prerouting priority mangle; policy accept;
 \t\tiifname {{ \"lo\", \"{HOST_NAME}\" }} accept
 {nodes}\t\tiifgroup {ENDPOINT_GROUP} accept
@@ -152,7 +183,7 @@ fn interface_set<'a>(uplinks: impl Iterator<Item = &'a UplinkEntry>) -> String {
 }
 
 /// Formats a set in nft's syntax. Returns `None` if there are no elements, because nft has no empty sets.
-fn nft_set(elements: impl Iterator<Item = String>) -> Option<String> {
+pub fn nft_set(elements: impl Iterator<Item = String>) -> Option<String> {
     let elements: BTreeSet<String> = elements.collect();
     let elements: Vec<String> = elements.into_iter().collect();
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
@@ -170,16 +201,9 @@ fn accept_rules(condition: &str, field: &str, addresses: impl Iterator<Item = Ip
     rules.collect()
 }
 
-/// Returns the rule that sends each packet to the allow-list chain of its port. The rule also matches
-/// broadcasts and multicasts, because UDP sockets receive them.
+/// Returns the rule that sends each packet to the allow-list chain of its port.
 fn dispatch_rule((scope, protocol): (AddressScope, Protocol), lists: &BTreeMap<u16, usize>) -> String {
-    const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
-    let destination = match scope {
-        AddressScope::Address(IpAddr::V4(address)) => format!("ip daddr {address}"),
-        AddressScope::Address(IpAddr::V6(address)) => format!("ip6 daddr {address}"),
-        AddressScope::V4 => format!("meta nfproto ipv4 {TYPES}"),
-        AddressScope::V6 => format!("meta nfproto ipv6 {TYPES}"),
-    };
+    let destination = scope.destination();
     let lists = lists
         .iter()
         .map(|(port, list)| format!("{port} : goto skep_allowed_{list}"));

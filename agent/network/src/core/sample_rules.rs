@@ -11,6 +11,7 @@ use skep_ebpf_loader::{GwbridgeEntry, IngressEntry, NodeEntry, Protocol, Tables,
 use skep_host::core::address::Interface;
 use skep_model::{Assignments, PortConfig, PublishMode, TaskAssignment};
 
+use crate::core::deny_list::{self, DenyTable, InstalledTable};
 use crate::core::driver_records::ConnectedEndpoint;
 use crate::core::firewall::{DedicatedPort, FirewallInputs, script};
 use crate::core::host_ports::PortRecord;
@@ -29,7 +30,7 @@ const LOOPBACK: u32 = 1;
 const PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
 
 /// Returns the sample scripts for `nft -f`.
-pub fn scripts() -> [String; 5] {
+pub fn scripts() -> [String; 6] {
     let outside = [IpAddr::V4(NODE), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
     [
         host_script(),
@@ -37,7 +38,14 @@ pub fn scripts() -> [String; 5] {
         container_rules::dns_redirect_script(),
         container_rules::NOTRACK_SCRIPT.to_string(),
         port_forwarding_script(),
+        deny_script(),
     ]
+}
+
+fn deny_script() -> String {
+    let rules = deny_list::sample_rules(&["203.0.113.0/24", "2001:db8::1"]);
+    let table = DenyTable::new(&rules, &allow_list_tables());
+    InstalledTable::create(deny_list::TABLES[0], &table).1.concat()
 }
 
 fn port_forwarding_script() -> String {

@@ -28,7 +28,7 @@ use crate::core::hash::hash64;
 use crate::core::links::network_mtu;
 use crate::core::ports::{Port, protocol_of};
 use crate::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
-use crate::core::{allow_lists, peer_addresses, policy, router_containers};
+use crate::core::{allow_lists, deny_list, peer_addresses, policy, router_containers};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
@@ -144,6 +144,9 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
             built.tables.published_v6.push(entry.clone());
         }
         built.tables.published.push(entry);
+    }
+    if !inputs.assignments.deny_list.is_empty() {
+        deny_list::mark_ports(&mut built.tables);
     }
     built
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::core::container_rules::NOTRACK_SCRIPT;
 use crate::core::firewall::TABLE;
 use crate::core::tool_errors::first_error;
-use crate::core::{dns_rate_limit, port_forwarding, sample_rules};
+use crate::core::{deny_list, dns_rate_limit, port_forwarding, sample_rules};
 use crate::io::tool_error::ToolError;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,13 +73,36 @@ pub async fn apply_dns_rate_limit(script: &str) -> Result<(), ToolError> {
     run("replace table skep_dns", &["-f", "-"], script).await
 }
 
+/// Changes the table of the deny list in one transaction.
+///
+/// # Errors
+/// When nft is missing or refuses the script.
+pub async fn apply_deny_table(script: &str) -> Result<(), ToolError> {
+    run("update table skep_deny", &["-f", "-"], script).await
+}
+
+/// Whether this table of the deny list is in force. Checks a command without running it, because `nft list`
+/// would read all bans.
+///
+/// # Errors
+/// When nft is not installed.
+pub async fn has_deny_table(name: &str) -> Result<bool, ToolError> {
+    let script = format!("flush chain {name} skep_limits\n");
+    match run("look for table skep_deny", &["-c", "-f", "-"], &script).await {
+        Ok(()) => Ok(true),
+        Err(ToolError::Refused(..)) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Removes Skep's nftables tables if they exist.
 ///
 /// # Errors
 /// When nft is missing or refuses the script.
 pub async fn remove() -> Result<(), ToolError> {
     let dns_removal = dns_rate_limit::script(&BTreeSet::new());
-    let script = format!("{dns_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
+    let deny_removal = deny_list::removal_script();
+    let script = format!("{dns_removal}{deny_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
     run("remove table skep", &["-f", "-"], &script).await
 }
 

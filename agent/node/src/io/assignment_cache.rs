@@ -4,6 +4,10 @@
 //!
 //! The cache has no secrets, configs, certificates or keys for backups: nodes keep these in memory only.
 //! Running containers keep their files while the agent is down. New containers wait for the managers.
+//!
+//! The cache is rewritten at each change, so a long deny list has its own file (`deny-list.pb`). The cache
+//! then holds only the shards that differ from that file. After a crash between the two writes, some shards
+//! are newer than the cache, which does no harm.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,10 +17,12 @@ use prost::Message;
 use skep_common::checksummed_file::{self, Content};
 use skep_common::{FileContext, FileError};
 use skep_host::error_format::chain;
-use skep_model::Assignments;
 use skep_model::desired_state::DesiredState;
+use skep_model::{Assignments, DenyList, DenyShard};
 
 const FORMAT_VERSION: u32 = 1;
+/// The max size of the deny list's shards in `ledger.pb`, in bytes.
+const MAX_INLINE_SHARD_BYTES: usize = 128 << 10;
 
 /// The stored form of the assignment cache (`ledger.pb`): the node's assignments and their Raft index.
 #[derive(Clone, PartialEq, Message)]
@@ -29,17 +35,23 @@ struct Record {
     index: u64,
     #[prost(message, required, tag = "4")]
     assignments: Assignments,
+    /// Whether `assignments.deny_list` has only the shards that differ from `deny-list.pb`. An empty shard
+    /// then stands for a removed one.
+    #[prost(bool, tag = "5")]
+    has_deny_file: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct AssignmentCache {
     path: PathBuf,
+    deny_path: PathBuf,
 }
 
 impl AssignmentCache {
     pub fn new(state_dir: &Path) -> AssignmentCache {
         AssignmentCache {
             path: state_dir.join("ledger.pb"),
+            deny_path: state_dir.join("deny-list.pb"),
         }
     }
 
@@ -69,7 +81,7 @@ impl AssignmentCache {
             Content::Intact(bytes) => Record::decode(bytes.as_slice()).map_err(|error| error.to_string()),
             Content::Damaged(reason) => Err(reason),
         };
-        match record {
+        match record.and_then(|record| self.add_deny_file(record)) {
             Ok(record) if record.format == FORMAT_VERSION => Some(DesiredState {
                 node_id: record.node_id,
                 assignments: Arc::new(record.assignments),
@@ -90,6 +102,26 @@ impl AssignmentCache {
         }
     }
 
+    /// Completes the record's deny list from `deny-list.pb`.
+    fn add_deny_file(&self, mut record: Record) -> Result<Record, String> {
+        if !record.has_deny_file {
+            return Ok(record);
+        }
+        let stored = match checksummed_file::read(&self.deny_path) {
+            Content::Missing => Err("the file is missing".to_string()),
+            Content::Intact(bytes) => {
+                Assignments::decode(bytes.as_slice()).map_err(|error| error.to_string())
+            }
+            Content::Damaged(reason) => Err(reason),
+        };
+        let stored = stored.map_err(|reason| format!("{}: {reason}", self.deny_path.display()))?;
+        let mut list = stored.deny_list;
+        list.append(&mut record.assignments.deny_list);
+        list.retain(|_, shard| !shard.bans.sorted.is_empty());
+        record.assignments.deny_list = list;
+        Ok(record)
+    }
+
     fn retain_damaged(&self, reason: &str) {
         let path = self.path.display();
         match checksummed_file::retain_damaged(&self.path) {
@@ -108,11 +140,38 @@ impl AssignmentCache {
     /// # Errors
     /// When the file cannot be written. The old assignments then stay.
     pub fn store(&self, desired: &DesiredState) -> Result<(), FileError> {
+        self.store_changes(desired, &mut DenyList::new())
+    }
+
+    /// Like [`Self::store`], but rarely rewrites a long deny list. `deny_file` is the content of
+    /// `deny-list.pb` as the previous call left it, or empty if that is unknown.
+    ///
+    /// # Errors
+    /// When a file cannot be written.
+    pub fn store_changes(&self, desired: &DesiredState, deny_file: &mut DenyList) -> Result<(), FileError> {
+        let list = &desired.assignments.deny_list;
+        if list.is_empty() {
+            deny_file.clear();
+        }
+        let mut deny_list = changed_shards(deny_file, list);
+        if deny_list.values().map(Message::encoded_len).sum::<usize>() > MAX_INLINE_SHARD_BYTES {
+            deny_file.clear();
+            let content = Assignments {
+                deny_list: list.clone(),
+                ..Assignments::default()
+            };
+            checksummed_file::write(&self.deny_path, &content.encode_to_vec(), true)
+                .on_file("write the deny list", &self.deny_path)?;
+            *deny_file = content.deny_list;
+            deny_list.clear();
+        }
         let record = Record {
+            has_deny_file: !deny_file.is_empty(),
             format: FORMAT_VERSION,
             node_id: desired.node_id.clone(),
             index: desired.index,
             assignments: Assignments {
+                deny_list,
                 payloads: BTreeMap::new(),
                 certificates: BTreeMap::new(),
                 repositories: BTreeMap::new(),
@@ -122,6 +181,15 @@ impl AssignmentCache {
         checksummed_file::write(&self.path, &record.encode_to_vec(), true)
             .on_file("write the assignment cache", &self.path)
     }
+}
+
+/// Returns the shards of `new` that differ from `old`, and an empty shard for each removed one.
+fn changed_shards(old: &DenyList, new: &DenyList) -> DenyList {
+    let changed = new.iter().filter(|(id, shard)| old.get(*id) != Some(shard));
+    let changed = changed.map(|(id, shard)| (id.clone(), shard.clone()));
+    let removed = old.keys().filter(|id| !new.contains_key(*id));
+    let removed = removed.map(|id| (id.clone(), DenyShard::default()));
+    changed.chain(removed).collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Runs the leader's loops with a paused clock, a scripted Raft log and scripted nodes.
 
 mod assignments;
+mod bans;
 mod heartbeats;
 mod planning;
 mod reporting;

@@ -123,6 +123,47 @@ pub struct ServiceAllowList {
     pub allow: Vec<String>,
 }
 
+/// The body of `POST /skep/ingress/deny`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AddBans {
+    /// Addresses, or networks in CIDR notation.
+    pub networks: Vec<String>,
+    /// How long the bans last, such as `1h`. Without it, they are permanent.
+    #[serde(default)]
+    pub duration: Option<String>,
+}
+
+/// The body of `POST /skep/ingress/deny/remove`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RemoveBans {
+    pub networks: Vec<String>,
+    pub all: bool,
+    /// Whether to ignore networks that are not in the list. Otherwise they fail the request.
+    pub force: bool,
+}
+
+/// The response to a change of the deny list.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DenyListUpdated {
+    /// The number of bans after the change.
+    pub total: usize,
+    /// The nodes and trusted proxies that the request named, and that stay allowed.
+    pub warnings: Vec<String>,
+}
+
+/// An entry of `GET /skep/ingress/deny`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BanInfo {
+    /// The network in CIDR notation.
+    pub network: String,
+    /// `None` if the ban is permanent.
+    pub expires_at: Option<String>,
+}
+
 /// The body of `POST /skep/ingress/ipv6`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -15,6 +15,7 @@ use super::{
     PeerAssignment, PublishedServiceAssignment, ServiceAssignment, ServiceDnsAssignment, SwarmAssignment,
     TaskAssignment, ZoneAssignment,
 };
+use crate::deny_list::{DenyShard, TrustedProxyAssignment};
 use crate::policy::RestrictedPortsAssignment;
 use crate::secret_config::{PayloadAssignment, payload_key};
 use crate::volume_backup::{RepositoryAssignment, VolumeJobAssignment};
@@ -170,6 +171,10 @@ items! {
     named: ServiceDnsAssignment = "17", |service| service.service_id.clone();
     /// The published ports with an allow list. Empty while the swarm has no network policy.
     restricted_ports: RestrictedPortsAssignment = "22", |service| service.service_id.clone();
+    /// The deny list of published ports.
+    deny_list: DenyShard = "26", |shard| shard.id.clone();
+    /// The proxies in front of the gateway. Empty while `deny_list` is empty.
+    trusted_proxies: TrustedProxyAssignment = "27", |proxy| proxy.network.to_string();
     /// Moves of volumes from or to this node.
     moves: MoveAssignment = "30", |of| of.id.clone();
     /// The backups, restores and other volume jobs that this node should run now.

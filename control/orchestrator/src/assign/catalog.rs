@@ -35,6 +35,7 @@ pub struct Catalog {
     /// these to the nodes.
     initial_peers: Option<Peers>,
     published: Records<EncodedAssignment>,
+    deny_list: Records<EncodedAssignment>,
     common: Arc<Assignments>,
     /// The assignments for nodes that run the gateway. Empty while no node runs it.
     gateway: Arc<Assignments>,
@@ -157,6 +158,7 @@ impl Catalog {
             swarm: Some(assign::with_node_fields(self.swarm.clone(), node)),
             peers: self.peers.clone(),
             published: self.published.clone(),
+            deny_list: self.deny_list.clone(),
             networks: host
                 .networks
                 .keys()
@@ -198,6 +200,10 @@ impl Catalog {
                 .peers
                 .set(id, new.nodes.get(*id).map(|node| encode_peer(node)));
             dirty.hosts.insert(id.to_string());
+        }
+        for (id, _, shard) in old.deny_list.changes_to(&new.deny_list) {
+            let shard = shard.map(|shard| EncodedAssignment::new(DenyShard::clone(shard)));
+            dirty.all_nodes |= set(&mut self.deny_list, id, shard);
         }
         for id in &stale.networks {
             self.update_network(new, id, &mut dirty);

@@ -47,6 +47,7 @@ pub struct View {
     pub(super) swarm: Option<SwarmAssignment>,
     pub(super) peers: Peers,
     pub(super) published: Records<EncodedAssignment>,
+    pub(super) deny_list: Records<EncodedAssignment>,
     /// The assignments of the node's networks, ordered by network id.
     pub(super) networks: Vec<Arc<NetworkAssignments>>,
     pub(super) node: NodeAssignments,
@@ -64,6 +65,7 @@ impl View {
         changes.removed.swarm = (self.swarm.is_some() && new.swarm.is_none()).then(SwarmAssignment::default);
         let encoded = &mut changes.encoded;
         add_encoded(encoded, &self.published, &new.published);
+        add_encoded(encoded, &self.deny_list, &new.deny_list);
         add_encoded(encoded, &self.node.tasks, &new.node.tasks);
         add_encoded(encoded, &self.node.ended, &new.node.ended);
         let mut partners = BTreeSet::new();

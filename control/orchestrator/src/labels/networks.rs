@@ -22,7 +22,7 @@ pub fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
     Ok(networks)
 }
 
-fn parse_network(text: &str) -> Result<IpNet, String> {
+pub fn parse_network(text: &str) -> Result<IpNet, String> {
     let network = match text.parse::<IpAddr>() {
         Ok(address) => IpNet::from(address),
         Err(_) => text.parse().map_err(|_| {

@@ -10,7 +10,7 @@ use crate::gateway;
 /// A service label that sets the affinity. Its value is `client` or `none`.
 pub const LABEL: &str = "skep.ingress.affinity";
 /// This label on the gateway service lists the proxies in front of the gateway.
-const TRUSTED_IPS_LABEL: &str = "skep.gateway.trusted-ips";
+pub const TRUSTED_IPS_LABEL: &str = "skep.gateway.trusted-ips";
 
 fn parse(text: &str) -> Option<bool> {
     match text {

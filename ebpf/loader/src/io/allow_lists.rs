@@ -20,7 +20,7 @@ const SET_BITS: u32 = 32;
 const MAPPED_BITS: u32 = SET_BITS + 96;
 
 /// One entry of the map: the prefix length in bits, and the key.
-type Prefix = (u32, AllowedKey);
+pub type Prefix = (u32, AllowedKey);
 
 pub struct AllowedSets {
     map: LpmTrie<MapData, AllowedKey, u32>,
@@ -97,18 +97,20 @@ impl AllowedSets {
 
 /// Converts the networks of the set `number` to map entries.
 fn prefixes(number: u32, networks: &[IpNet]) -> BTreeSet<Prefix> {
-    let prefix = |network: &IpNet| {
-        let (before, key_bit) = match network.addr() {
-            IpAddr::V4(_) => (MAPPED_BITS, 0),
-            IpAddr::V6(_) => (SET_BITS, KEY_V6),
-        };
-        let key = AllowedKey {
-            set: number | key_bit,
-            address: address(network.network()),
-        };
-        (before + u32::from(network.prefix_len()), key)
+    networks.iter().map(|network| prefix(number, network)).collect()
+}
+
+/// Converts a network of the set `number` to a map entry.
+pub fn prefix(number: u32, network: &IpNet) -> Prefix {
+    let (before, key_bit) = match network.addr() {
+        IpAddr::V4(_) => (MAPPED_BITS, 0),
+        IpAddr::V6(_) => (SET_BITS, KEY_V6),
     };
-    networks.iter().map(prefix).collect()
+    let key = AllowedKey {
+        set: number | key_bit,
+        address: address(network.network()),
+    };
+    (before + u32::from(network.prefix_len()), key)
 }
 
 #[cfg(test)]

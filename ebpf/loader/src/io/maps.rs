@@ -14,6 +14,7 @@ use skep_ebpf_common::*;
 use crate::core::map_contents::{Contents, content_maps};
 use crate::io::allow_lists::AllowedSets;
 use crate::io::egress_networks::EgressTable;
+use crate::io::network_set::NetworkSet;
 use crate::io::table::{MapsError, Table, open, remove};
 
 /// Names of the pinned maps that user space reads or writes, with the sizes of their keys and values.
@@ -30,6 +31,8 @@ const SIZES: &[(&str, usize, usize)] = &[
     size::<EgressKey, ResolvedValue>("RESOLVED"),
     size::<ViolationKey, u64>("VIOLATIONS"),
     size::<u32, u32>("POLICY_GENERATION"),
+    size::<Key<AllowedKey>, u32>("DENIED"),
+    size::<Key<AllowedKey>, u32>("DENY_EXEMPT"),
     size::<u32, Row>("ROWS"),
     size::<u32, TaskValue>("TASKS"),
     size::<FlowKey, FlowValue>("FLOWS"),
@@ -137,6 +140,8 @@ pub struct Maps {
     pub allowed: AllowedSets,
     pub egress_networks: EgressTable,
     policy_generation: Array<MapData, u32>,
+    pub denied: NetworkSet,
+    pub deny_exempt: NetworkSet,
     gate: Array<MapData, u32>,
     own_ports: Array<MapData, u32>,
     rows: Array<MapData, Row>,
@@ -157,6 +162,8 @@ impl Maps {
             allowed: AllowedSets::open(object)?,
             egress_networks: EgressTable::open(object)?,
             policy_generation: open(object, "POLICY_GENERATION")?,
+            denied: NetworkSet::open(object, "DENIED")?,
+            deny_exempt: NetworkSet::open(object, "DENY_EXEMPT")?,
             gate: open(object, "GATE")?,
             own_ports: open(object, "OWN_PORTS")?,
             rows: open(object, "ROWS")?,

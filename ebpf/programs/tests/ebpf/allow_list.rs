@@ -116,6 +116,22 @@ fn a_floating_ip_is_no_way_around() {
 
 #[test]
 fn an_open_connection_ends_when_its_client_is_allowed_no_more() {
+    assert_open_connection_ends(|lab| lab.tables.published[1].allowed = networks(&["198.51.100.0/24"]));
+}
+
+#[test]
+fn an_open_connection_ends_when_its_client_is_banned() {
+    assert_open_connection_ends(|lab| {
+        lab.tables.published[1].flags |= published::DENY_LIST;
+        let datapath = lab.nodes[1].datapath.as_mut().expect("open");
+        datapath
+            .update_bans(&networks(&["192.0.2.0/24"]), &[])
+            .expect("ban");
+    });
+}
+
+/// Opens a connection through the second node, and checks that `close_port` ends it.
+fn assert_open_connection_ends(close_port: impl FnOnce(&mut Lab)) {
     let mut lab = lab(&[]);
     lab.tables.published.push(PublishedEntry {
         target_port: 90,
@@ -135,7 +151,7 @@ fn an_open_connection_ends_when_its_client_is_allowed_no_more() {
     }
     client.write_all(b"x").expect("send");
     served.read_exact(&mut [0]).expect("receive");
-    lab.tables.published[1].allowed = networks(&["198.51.100.0/24"]);
+    close_port(&mut lab);
     lab.sync();
     client.write_all(b"x").expect("a socket takes a byte");
     let error = client.read(&mut [0]).expect_err("not allowed any more");

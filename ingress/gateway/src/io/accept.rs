@@ -100,11 +100,13 @@ impl Server {
     }
 
     async fn serve(&self, mut stream: TcpStream, peer: SocketAddr, is_tls: bool) {
-        let Some((peer, permit)) = self.admit(&mut stream, peer.ip().to_canonical()).await else {
+        let source = peer.ip().to_canonical();
+        let Some((peer, permit)) = self.admit(&mut stream, source).await else {
             return;
         };
         let tracker = BodyTracker::new(permit.account.clone());
-        let state = ConnectionState::new(peer, permit, tracker.clone());
+        let mut state = ConnectionState::new(peer, permit, tracker.clone());
+        state.is_proxied = peer != source;
         tracker
             .run(pin!(self.serve_connection(stream, state, is_tls)))
             .await;

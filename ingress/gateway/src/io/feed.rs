@@ -104,6 +104,7 @@ async fn receive(
     gateway: &Gateway,
     is_ready: &watch::Sender<bool>,
 ) -> Result<Infallible, Error> {
+    let mut is_first = true;
     loop {
         let length = reader.read_u32().await.map_err(Error::Disconnected)?;
         if length > MAX_FEED_SIZE {
@@ -116,6 +117,7 @@ async fn receive(
             .map_err(Error::Disconnected)?;
         let feed: Feed = serde_json::from_slice(&message)?;
         drop(message);
+        gateway.update_bans(&feed.bans, std::mem::take(&mut is_first));
         let previous = gateway.state.load_full();
         let (state, problems) = State::new(&feed, &previous);
         gateway.state.store(Arc::new(state));

@@ -4,6 +4,7 @@
 //! ([`eviction::evict`]).
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -41,6 +42,8 @@ pub struct MemoryAccount {
     budget: Arc<MemoryBudget>,
     id: u64,
     client: Source,
+    /// The client of the current request, if a trusted proxy has forwarded that request.
+    forwarded_for: Mutex<Option<IpAddr>>,
     /// The sum of the account's reservations. `None` once the account has been evicted and no longer counts.
     bytes: Mutex<Option<u64>>,
     /// The time of the last progress, in microseconds after [`MemoryBudget::created_at`].
@@ -84,6 +87,7 @@ impl MemoryBudget {
             budget: self.clone(),
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             client,
+            forwarded_for: Mutex::default(),
             bytes: Mutex::new(Some(0)),
             last_progress: AtomicU64::new(self.now()),
             connection,
@@ -95,16 +99,32 @@ impl MemoryBudget {
         account
     }
 
-    fn reclaim(&self) {
-        let mut warned = self.evicting.lock();
-        if self.used() <= self.size {
-            return;
+    /// Evicts the accounts whose current request was forwarded for a client that matches `predicate`.
+    pub fn evict_forwarded(&self, predicate: impl Fn(IpAddr) -> bool) {
+        for account in self.all_accounts() {
+            // The lock is held during the eviction, so that the account cannot begin another client's request.
+            let client = account.forwarded_for.lock();
+            if client.is_some_and(&predicate) {
+                account.evict();
+            }
         }
+    }
+
+    fn all_accounts(&self) -> Vec<Arc<MemoryAccount>> {
         // Dropping an account locks its shard, so no account may be dropped while a shard is locked.
         let mut accounts = Vec::new();
         for shard in &self.accounts {
             accounts.extend(shard.lock().values().filter_map(Weak::upgrade));
         }
+        accounts
+    }
+
+    fn reclaim(&self) {
+        let mut warned = self.evicting.lock();
+        if self.used() <= self.size {
+            return;
+        }
+        let mut accounts = self.all_accounts();
         accounts.retain(|account| !account.is_evicted());
         let now = self.now();
         let consumers: Vec<Consumer> = accounts.iter().map(|account| account.usage(now)).collect();
@@ -152,6 +172,11 @@ impl MemoryAccount {
         }
         let account = self.clone();
         Reservation { account, bytes }
+    }
+
+    /// Sets the client for [`MemoryBudget::evict_forwarded`].
+    pub fn set_forwarded_for(&self, client: Option<IpAddr>) {
+        *self.forwarded_for.lock() = client;
     }
 
     /// Records progress, which resets the account's idle time.

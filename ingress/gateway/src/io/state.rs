@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use http::HeaderValue;
+use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use super::access_log::AccessLog;
@@ -15,12 +16,15 @@ use super::limits::Limits;
 use super::password_queue::PasswordQueue;
 use super::subrequest::SubrequestClient;
 use super::upstream::Tasks;
+use crate::core::deny_list::DenyList;
 use crate::core::settings::{Settings, TrustedProxies};
 use crate::core::table::Table;
-use crate::feed::{Feed, Labels};
+use crate::feed::{DenyUpdate, Feed, Labels};
 
 pub struct Gateway {
     pub state: Arc<ArcSwap<State>>,
+    /// The deny list is not part of `state`, because it is too large to copy for each feed.
+    pub deny_list: RwLock<DenyList>,
     pub limits: Arc<Limits>,
     pub log: AccessLog,
     pub subrequests: SubrequestClient,
@@ -28,6 +32,25 @@ pub struct Gateway {
     pub started_at: Instant,
     /// The host name of the machine or container, for `X-Forwarded-Server`.
     pub name: HeaderValue,
+}
+
+impl Gateway {
+    /// Updates the deny list, and aborts the open requests of banned clients. `is_first` marks the first
+    /// update on a connection to the agent, which replaces the list.
+    pub fn update_bans(&self, update: &DenyUpdate, is_first: bool) {
+        let mut list = self.deny_list.write();
+        if is_first {
+            *list = DenyList::default();
+        }
+        list.update(update);
+        drop(list);
+        if !update.added.is_empty() {
+            let list = self.deny_list.read();
+            self.limits
+                .budget
+                .evict_forwarded(|client| list.is_banned(client));
+        }
+    }
 }
 
 /// The gateway's configuration, built from one feed (an update from the agent).

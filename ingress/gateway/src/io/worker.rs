@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use parking_lot::RwLock;
 use skep_common::chain;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -115,6 +116,7 @@ pub async fn run(options: Options) -> Result<(), Error> {
     ));
     let gateway = Arc::new(Gateway {
         state: Arc::default(),
+        deny_list: RwLock::default(),
         limits: limits.clone(),
         log: AccessLog::new(std::io::stdout()),
         subrequests: SubrequestClient::default(),

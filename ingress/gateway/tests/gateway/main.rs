@@ -10,6 +10,7 @@ mod certificates;
 mod client;
 mod compatibility;
 mod counters;
+mod deny_list;
 mod fairness;
 mod labels;
 mod load_balancing;

@@ -97,6 +97,9 @@ fn note_objects(skep: &ClusterState, desired: &NormalizedState, notes: &mut Note
             "the gateway: Docker has none, so its routes do not answer until you run a proxy such as Traefik",
         );
     }
+    if !skep.deny_list.is_empty() {
+        notes.add_loss(Loss::Features, "the deny list: banned clients can connect again");
+    }
     for address in skep.floating_ips.values() {
         notes.add_loss(
             Loss::Features,

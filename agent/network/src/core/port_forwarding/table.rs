@@ -48,7 +48,7 @@ pub struct ForwardedPort {
     pub to: BTreeSet<Ipv4Addr>,
     /// The clients that may connect. An empty list allows all clients. The forwarding host enforces this
     /// list.
-    #[serde(with = "networks")]
+    #[serde(with = "skep_model::address::network_texts")]
     pub allowed: Vec<IpNet>,
     /// Whether the task must see the client's address. If so, the port is forwarded only to hosts that can
     /// receive that address.
@@ -103,24 +103,5 @@ impl ForwardingTable {
             )),
             None => Ok(()),
         }
-    }
-}
-
-/// Serializes networks as strings, such as `10.0.0.0/8`.
-mod networks {
-    use ipnet::IpNet;
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub fn serialize<S: Serializer>(networks: &[IpNet], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(networks.iter().map(ToString::to_string))
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
-        let texts = Vec::<String>::deserialize(deserializer)?;
-        texts
-            .iter()
-            .map(|text| text.parse().map_err(D::Error::custom))
-            .collect()
     }
 }

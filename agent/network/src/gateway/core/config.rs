@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_gateway::feed::{Backend, Certificate, Challenge, ExposedService, Feed, Host, Hosts};
+use skep_gateway::feed::{Backend, Certificate, Challenge, DenyUpdate, ExposedService, Feed, Host, Hosts};
 use skep_model::{Assignments, HostNetworkBackends, HostResolution, v4, v6};
 use skep_orchestrator::gateway::no_network_error;
 
@@ -44,6 +44,7 @@ pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, Connect
         }
     });
     Some(Feed {
+        bans: DenyUpdate::default(),
         settings: gateway.labels.clone(),
         hosts: reach.hosts(&gateway.hosts),
         services: services.collect(),

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{sleep, timeout};
 
+use crate::gateway::core::input::GatewayInput;
 use crate::gateway::core::stats::GatewayStats;
 
 /// Max number of connected gateway processes. A container has two while a new process takes over from the old
@@ -44,7 +45,7 @@ enum SocketError {
 /// Serves the socket while this node has a task of the gateway.
 pub async fn run(
     files: GatewayFiles,
-    mut config: watch::Receiver<Option<Arc<Feed>>>,
+    mut config: watch::Receiver<Option<Arc<GatewayInput>>>,
     stats: watch::Sender<GatewayStats>,
 ) {
     loop {
@@ -60,7 +61,7 @@ pub async fn run(
 
 async fn serve(
     files: &GatewayFiles,
-    mut config: watch::Receiver<Option<Arc<Feed>>>,
+    mut config: watch::Receiver<Option<Arc<GatewayInput>>>,
     stats: &watch::Sender<GatewayStats>,
 ) -> Result<(), SocketError> {
     block_in_place(|| files.prepare())?;
@@ -99,7 +100,7 @@ fn listen(path: &PathBuf) -> io::Result<UnixListener> {
 /// Sends the configuration to one gateway process, and receives its counters.
 async fn serve_client(
     stream: UnixStream,
-    mut config: watch::Receiver<Option<Arc<Feed>>>,
+    mut config: watch::Receiver<Option<Arc<GatewayInput>>>,
     stats: watch::Sender<GatewayStats>,
 ) {
     let (reader, writer) = stream.into_split();
@@ -108,11 +109,14 @@ async fn serve_client(
         writer,
         stats,
     };
+    let mut previous = Arc::<GatewayInput>::default();
     loop {
-        let Some(feed) = config.borrow_and_update().clone() else {
+        let Some(input) = config.borrow_and_update().clone() else {
             return;
         };
-        match timeout(ACK_TIMEOUT, client.send(&feed)).await {
+        let feed = input.feed_after(&previous);
+        previous = input;
+        match timeout(ACK_TIMEOUT, client.send(feed)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 return tracing::debug!(error = %chain(&error), "a process of the gateway has gone");
@@ -140,8 +144,8 @@ struct Client {
 
 impl Client {
     /// Sends the configuration, and returns once the gateway has applied it.
-    async fn send(&mut self, feed: &Feed) -> io::Result<()> {
-        let body = serde_json::to_vec(feed)?;
+    async fn send(&mut self, feed: Feed) -> io::Result<()> {
+        let body = serde_json::to_vec(&feed)?;
         let length = u32::try_from(body.len()).map_err(io::Error::other)?;
         self.writer.write_all(&length.to_be_bytes()).await?;
         self.writer.write_all(&body).await?;

@@ -30,13 +30,20 @@ pub fn check<A: Family>(scratch: &Scratch<A>, ifindex: u32) -> Code {
     if unsafe { PEERS.get(address) }.is_some() && !is_secondary(ifindex) {
         return UNDECIDED;
     }
+    reject(scratch, DropReason::NotAllowed)
+}
+
+/// Returns the verdict for a packet of a client that may not connect.
+#[inline(always)]
+pub fn reject<A: Family>(scratch: &Scratch<A>, reason: DropReason) -> Code {
+    let headers = &scratch.headers;
     if headers.protocol != TCP || headers.form == FORM_ERROR || headers.opens() {
-        return drop(DropReason::NotAllowed);
+        return drop(reason);
     }
     // Let the client's resets through. When the client answers our reset with its own, that tells the task
     // that the connection is over.
     if headers.tcp_flags & TCP_RST != 0 {
         return UNDECIDED;
     }
-    refuse(DropReason::NotAllowed)
+    refuse(reason)
 }

@@ -9,6 +9,7 @@ mod allowed;
 mod arp;
 mod balancer;
 mod container;
+mod denied;
 mod echo;
 mod family;
 mod fast_path;

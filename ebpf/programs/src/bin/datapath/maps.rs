@@ -58,6 +58,13 @@ pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> =
 /// removed.
 #[map]
 pub static ALLOWED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
+/// The banned client networks. The capacity is over twice the managers' limit
+/// (`control/orchestrator/src/network/deny_list.rs`), because new bans are written before old ones are removed.
+#[map]
+pub static DENIED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(524_288, 0);
+/// The clients that `DENIED` does not apply to: nodes and trusted proxies.
+#[map]
+pub static DENY_EXEMPT: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
 #[map]
 pub static WORKLOADS: HashMap<EndpointKey, Workload> = HashMap::pinned(131_072, BPF_F_NO_PREALLOC);
 /// The capacity is four times the managers' limit (`control/orchestrator/src/network/policy.rs`). A rule has up

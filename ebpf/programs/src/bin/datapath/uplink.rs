@@ -19,7 +19,7 @@ use crate::scratch::{RETURN_PLAIN, Scratch};
 use crate::send::leads_to_container;
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
-use crate::{allowed, arp, echo, flows, mesh, neighbour, passed, reply};
+use crate::{allowed, arp, denied, echo, flows, mesh, neighbour, passed, reply};
 
 /// The offset of the UDP payload in an IP packet without options.
 const FOREIGN_PAYLOAD: usize = 20 + 8;
@@ -75,6 +75,12 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     scratch.network = 0;
     let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(scratch);
     let is_published = known && mesh::look_up(scratch);
+    if is_published && scratch.published.flags & published::DENY_LIST != 0 {
+        let code = denied::check(scratch);
+        if code != UNDECIDED {
+            return code;
+        }
+    }
     if is_published && scratch.published.allowed != 0 {
         let code = allowed::check(scratch, skb.ifindex());
         if code != UNDECIDED {

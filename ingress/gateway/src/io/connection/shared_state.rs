@@ -19,6 +19,8 @@ pub struct ConnectionState {
     pub peer: IpAddr,
     /// The `peer` address, formatted as a header value.
     pub peer_name: HeaderValue,
+    /// Whether a PROXY header has named `peer`.
+    pub is_proxied: bool,
     /// The version of TLS, such as `TLSv1_3`.
     pub tls: Option<&'static str>,
     pub permit: ConnectionPermit,
@@ -52,6 +54,7 @@ impl ConnectionState {
         ConnectionState {
             peer,
             peer_name: name.unwrap_or_else(|_| HeaderValue::from_static("unknown")),
+            is_proxied: false,
             tls: None,
             permit,
             tracker,

@@ -11,6 +11,7 @@ use pingora_core::{Error, ErrorSource, ErrorType, Result};
 use pingora_proxy::Session;
 use tokio::time::Instant;
 
+use crate::core::deny_list;
 use crate::core::middleware_chain::ChainRun;
 use crate::core::request::{Reply, RequestChanges};
 use crate::core::table::{Router, Table, Target};
@@ -30,6 +31,8 @@ pub struct ProxyContext {
     pub permit: Option<RequestPermit>,
     /// The client's address, according to trusted proxies if there are any.
     pub client: Option<IpAddr>,
+    /// Whether the request was refused because its client is in the deny list.
+    pub is_banned: bool,
     /// Whether the client used TLS, either to the gateway or to a trusted proxy.
     pub is_tls: bool,
     pub router: Option<Arc<Router>>,
@@ -60,6 +63,7 @@ impl Default for ProxyContext {
             tracker: None,
             permit: None,
             client: None,
+            is_banned: false,
             is_tls: false,
             router: None,
             run: None,
@@ -134,6 +138,10 @@ impl ProxyContext {
         self.is_counted = true;
         let router = self.router.as_ref();
         let meter = router.map_or(&table.meters.unmatched, |router| &router.meter);
+        let banned = self
+            .is_banned
+            .then(|| table.meters.get_or_create(deny_list::ROUTER, ""));
+        let meter = banned.as_deref().unwrap_or(meter);
         let client = session.as_downstream();
         let received = client.body_bytes_read();
         let sent = client.body_bytes_sent();
@@ -170,9 +178,13 @@ impl ProxyContext {
     }
 }
 
-/// Counts a request that the gateway aborted, because memory ran out or its upload stalled.
+/// Counts a request that the gateway aborted, because memory ran out, its upload stalled, or its client was
+/// banned.
 impl Drop for ProxyContext {
     fn drop(&mut self) {
+        if let Some(tracker) = &self.tracker {
+            tracker.account.set_forwarded_for(None);
+        }
         if let Some(router) = self.router.as_ref().filter(|_| !self.is_counted) {
             let is_evicted = self
                 .tracker

@@ -92,6 +92,23 @@ impl Gateway {
         ctx.client = Some(client);
         ctx.is_tls =
             connection.tls.is_some() || is_trusted && forwarding_headers::claims_https(&head.headers);
+        if is_trusted || connection.is_proxied {
+            self.check_ban(ctx, client)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a forwarded request if its client is banned.
+    fn check_ban(&self, ctx: &mut ProxyContext, client: IpAddr) -> Result<(), Reply> {
+        // The lock is held until the request is marked, so that a new ban cannot miss the request.
+        let deny_list = self.deny_list.read();
+        if deny_list.is_banned(client) {
+            ctx.is_banned = true;
+            return Err(plain(StatusCode::FORBIDDEN));
+        }
+        if let Some(tracker) = &ctx.tracker {
+            tracker.account.set_forwarded_for(Some(client));
+        }
         Ok(())
     }
 

@@ -1,0 +1,130 @@
+//! `skep ingress deny`: bans clients from all published ports, and lists and removes the bans.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow, ensure};
+use clap::{ArgGroup, Args, Subcommand};
+use skep_client::output::Output;
+use skep_host::say;
+use skep_model::api::ingress::{AddBans, BanInfo, DenyListUpdated, RemoveBans};
+use skep_orchestrator::network::deny_list::{self, MAX_BANS};
+
+use crate::commands::tables::render_table;
+
+const ENDPOINT: &str = "/skep/ingress/deny";
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, arg_required_else_help = true)]
+pub struct DenyArgs {
+    #[command(subcommand)]
+    command: Option<DenyCommand>,
+    #[command(flatten)]
+    clients: Clients,
+    /// How long the ban lasts, e.g. 10m, 1h or 7d. Without it, the ban is permanent
+    #[arg(long = "for", value_name = "DURATION")]
+    duration: Option<String>,
+}
+
+#[derive(Debug, Args)]
+struct Clients {
+    /// Addresses or networks of clients, e.g. 203.0.113.7 2001:db8::/32
+    #[arg(value_name = "ADDRESS|CIDR")]
+    networks: Vec<String>,
+    /// Read one address or network per line from a file, or from standard input with '-'
+    #[arg(long)]
+    file: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+enum DenyCommand {
+    /// List the bans
+    #[command(alias = "list")]
+    Ls {
+        /// Show only the bans that cover this client
+        #[arg(value_name = "ADDRESS")]
+        client: Option<String>,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Remove bans
+    #[command(alias = "remove")]
+    #[command(group(ArgGroup::new("bans").args(["networks", "file", "all"]).required(true).multiple(true)))]
+    Rm {
+        #[command(flatten)]
+        clients: Clients,
+        /// Remove all bans
+        #[arg(long, conflicts_with_all = ["networks", "file"])]
+        all: bool,
+        /// Ignore entries that are not in the list
+        #[arg(short, long)]
+        force: bool,
+    },
+}
+
+pub async fn run(args: DenyArgs) -> anyhow::Result<()> {
+    let response: DenyListUpdated = match args.command {
+        None => {
+            let request = AddBans {
+                networks: args.clients.read()?,
+                duration: args.duration,
+            };
+            skep_client::post(ENDPOINT, &request).await?
+        }
+        Some(DenyCommand::Rm { clients, all, force }) => {
+            let networks = if all { Vec::new() } else { clients.read()? };
+            let request = RemoveBans { networks, all, force };
+            skep_client::post(&format!("{ENDPOINT}/remove"), &request).await?
+        }
+        Some(DenyCommand::Ls { client, output }) => {
+            let client = skep_client::escape(&client.unwrap_or_default());
+            let bans = skep_client::get(&format!("{ENDPOINT}?client={client}")).await?;
+            return output.output.print_unsorted(bans, table);
+        }
+    };
+    for warning in response.warnings {
+        say!("warning: {warning}");
+    }
+    say!("entries in the deny list: {}", response.total);
+    Ok(())
+}
+
+impl Clients {
+    /// Returns the networks from the arguments and the file. Fails if there are none.
+    fn read(self) -> anyhow::Result<Vec<String>> {
+        let mut networks = self.networks;
+        if let Some(path) = self.file {
+            let text = match path == Path::new("-") {
+                true => std::io::read_to_string(std::io::stdin()),
+                false => std::fs::read_to_string(&path),
+            };
+            let entries = parse_file(&text.with_context(|| format!("read {}", path.display()))?);
+            networks.extend(entries.with_context(|| path.display().to_string())?);
+        }
+        let count = networks.len();
+        ensure!(count > 0, "no address or network was given");
+        ensure!(
+            count <= MAX_BANS,
+            "{count} entries are too many, the limit is {MAX_BANS}"
+        );
+        Ok(networks)
+    }
+}
+
+/// Returns the entries of a file. Comments start with `#` or `;`, as in the lists of FireHOL and Spamhaus.
+fn parse_file(text: &str) -> anyhow::Result<Vec<String>> {
+    let mut entries = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        let entry = line.split(['#', ';']).next().unwrap_or_default().trim();
+        if !entry.is_empty() {
+            deny_list::parse(entry).map_err(|reason| anyhow!("line {number}: {reason}"))?;
+            entries.push(entry.to_string());
+        }
+    }
+    Ok(entries)
+}
+
+fn table(bans: Vec<BanInfo>) -> String {
+    let rows = bans.into_iter();
+    let rows = rows.map(|ban| [ban.network, ban.expires_at.unwrap_or_else(|| "never".to_string())]);
+    render_table(&["NETWORK", "EXPIRES"], rows).unwrap_or_else(|| "no bans".to_string())
+}

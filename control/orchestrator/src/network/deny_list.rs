@@ -1,0 +1,80 @@
+//! Reads the deny list of published ports (`skep ingress deny`), and parses its entries. `apply/deny_list.rs`
+//! changes the list. Nodes enforce it in `agent/network/src/deny_list.rs`.
+
+use ipnet::IpNet;
+use skep_model::*;
+
+use super::affinity::TRUSTED_IPS_LABEL;
+use crate::state::{ClusterState, node_name};
+use crate::{gateway, labels};
+
+/// The max number of bans. The map `DENIED` of the data plane must hold twice as many.
+pub const MAX_BANS: usize = 200_000;
+
+/// Parses an address or a network.
+///
+/// # Errors
+/// The text is neither, or the network has host bits. The message quotes the text.
+pub fn parse(text: &str) -> Result<IpNet, String> {
+    if text.parse::<Address>().is_err() {
+        return Err(format!(
+            "'{text}' is neither an address nor a network such as 203.0.113.0/24"
+        ));
+    }
+    labels::parse_network(text)
+}
+
+/// The number of bans.
+pub fn count(state: &ClusterState) -> usize {
+    let shards = state.deny_list.values();
+    shards.map(|shard| shard.bans.sorted.len()).sum()
+}
+
+/// All bans, in no useful order.
+pub fn bans(state: &ClusterState) -> impl Iterator<Item = &Ban> {
+    state.deny_list.values().flat_map(|shard| &shard.bans.sorted)
+}
+
+/// The bans that cover `network`, from the narrowest to the widest.
+pub fn covering(state: &ClusterState, network: IpNet) -> impl Iterator<Item = &Ban> {
+    let networks = std::iter::successors(Some(network), IpNet::supernet).map(Address::from);
+    networks.filter_map(|network| state.deny_list.get(&DenyShard::id_of(network))?.find(network))
+}
+
+/// The time at which the next ban expires.
+pub fn next_expiry(state: &ClusterState) -> Option<Timestamp> {
+    let shards = state.deny_list.values();
+    shards.filter_map(|shard| shard.next_expiry).min()
+}
+
+/// The networks of the proxies in front of the gateway.
+pub fn trusted_proxies(state: &ClusterState) -> impl Iterator<Item = IpNet> {
+    let labels = gateway::gateway(state).into_iter();
+    let labels = labels.flat_map(|service| &service.spec.labels);
+    let lists = labels.filter(|(key, _)| key.eq_ignore_ascii_case(TRUSTED_IPS_LABEL));
+    let texts = lists.flat_map(|(_, list)| list.split(','));
+    texts.filter_map(|text| Some(text.trim().parse::<Address>().ok()?.net().trunc()))
+}
+
+/// Returns a warning for each node and trusted proxy that overlaps one of the bans in `added`. Such clients stay
+/// allowed. `state` must already have these bans.
+pub fn exemption_warnings(state: &ClusterState, added: &[IpNet]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let is_added = |ban: &Ban| added.contains(&ban.network.net());
+    for node in state.nodes.values() {
+        let addresses = [&node.address, &node.data_path_address];
+        let mut addresses = addresses.into_iter().filter_map(|text| parse_ip(text));
+        if let Some(address) = addresses.find(|address| covering(state, (*address).into()).any(is_added)) {
+            warnings.push(format!("{address} stays allowed: it is node {}", node_name(node)));
+        }
+    }
+    for proxy in trusted_proxies(state) {
+        if added
+            .iter()
+            .any(|ban| ban.contains(&proxy) || proxy.contains(ban))
+        {
+            warnings.push(format!("{proxy} stays allowed: it is in {TRUSTED_IPS_LABEL}"));
+        }
+    }
+    warnings
+}

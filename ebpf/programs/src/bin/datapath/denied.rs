@@ -1,0 +1,26 @@
+//! Keeps banned clients away from published ports (`skep ingress deny`). They are treated like the clients
+//! that an allow list excludes (`allowed.rs`).
+
+use aya_ebpf::maps::lpm_trie::Key;
+use skep_ebpf_common::{AllowedKey, DropReason};
+
+use crate::allowed::reject;
+use crate::family::Family;
+use crate::maps::{DENIED, DENY_EXEMPT};
+use crate::scratch::Scratch;
+use crate::verdict::{Code, UNDECIDED};
+
+/// Checks the client against the deny list. Runs on the entry node, and only while the list has entries.
+#[inline(never)]
+pub fn check<A: Family>(scratch: &Scratch<A>) -> Code {
+    let key = AllowedKey {
+        set: A::KEY_BIT,
+        // Use the flow's source, because the packet may be an ICMP error from a router.
+        address: scratch.headers.tuple.source_be.address(),
+    };
+    let key = Key::new(AllowedKey::BITS, key);
+    if DENIED.get(&key).is_none() || DENY_EXEMPT.get(&key).is_some() {
+        return UNDECIDED;
+    }
+    reject(scratch, DropReason::Banned)
+}
