@@ -79,6 +79,33 @@ async fn a_newcomer_votes_only_when_it_has_caught_up() {
 }
 
 #[skep_sim_kernel::test]
+async fn a_slow_join_shows_progress_when_the_log_fits_into_one_append() {
+    let one = first_manager().await;
+    for number in 0..40 {
+        let Change::CreateNetwork(mut create) = network(&format!("n{number}")) else {
+            unreachable!()
+        };
+        create.spec.labels.insert("padding".into(), "x".repeat(20_000));
+        let change = Change::CreateNetwork(create);
+        one.running.manager.propose(change).await.unwrap();
+    }
+    let (_directory, two) = one.joining_manager().await;
+    two.group().slow_disk(Duration::from_millis(300));
+    let entering = one.start_join(&two);
+    let mut shown = Vec::new();
+    until("the join ends", || {
+        shown.extend(one.running.manager.join_progress(2));
+        entering.is_finished()
+    })
+    .await;
+    entering.await.unwrap().unwrap();
+    shown.dedup();
+    let steps = shown.iter().filter(|percent| (1..90).contains(*percent));
+    assert!(steps.count() >= 3, "{shown:?}");
+    stop_all([one]).await;
+}
+
+#[skep_sim_kernel::test]
 async fn a_newcomer_that_is_demoted_while_it_catches_up_never_votes() {
     let one = first_manager().await;
     let (_directory, two) = one.joining_manager().await;
