@@ -68,9 +68,11 @@ fn provider(assignment: &FloatingIpAssignment, active_node: u32) -> Option<Provi
     })
 }
 
-/// The time of the last takeover, in RFC 3339.
+/// The time of the last takeover, in RFC 3339. `None` if no node has had the address yet.
 fn since(lease_status: &LeaseStatus) -> Option<String> {
-    let at = i64::try_from(lease_status.since_unix_ms).ok()?;
+    let at = i64::try_from(lease_status.since_unix_ms)
+        .ok()
+        .filter(|at| *at != 0)?;
     Some(Timestamp::from_millisecond(at).ok()?.to_string())
 }
 
