@@ -100,3 +100,21 @@ fn the_example_shows_the_defaults() {
     }
     assert_eq!(left, [], "settings that the example lacks");
 }
+
+#[test]
+fn the_reference_lists_each_setting_with_its_default() {
+    let page = include_str!("../../../../docs/reference/settings.md");
+    let settings = ConfigFile::default().settings_without_overrides().unwrap();
+    let rows = page.lines().filter(|line| line.starts_with("| `"));
+    assert_eq!(rows.count(), settings.len(), "the rows of the table");
+    for setting in settings {
+        let default = match (setting.name.as_str(), setting.value) {
+            // This default depends on the host.
+            ("docker-socket", _) => format!("`{}`", docker_socket::DEFAULT_SOCKET),
+            (_, Some(value)) => format!("`{value}`"),
+            (_, None) => "none".to_string(),
+        };
+        let row = format!("| `{}` | {default} |", setting.name);
+        assert!(page.contains(&row), "docs/reference/settings.md lacks {row}");
+    }
+}
