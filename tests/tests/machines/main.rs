@@ -2,8 +2,9 @@
 //! run in order. First, a host moves from Docker Swarm to Skep (`migrate_by_hand.rs`). Then a swarm goes
 //! through restarts, upgrades and power cuts (`operations.rs`). Finally, Skep is removed
 //! (`migrate_by_hand.rs` again). `skep migrate run` is tested at the same time, on a fourth machine
-//! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). If the kernel has IPVS, two
-//! machines then migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
+//! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
+//! three new ones follow the tutorial (`getting_started.rs`). If the kernel has IPVS, two machines then
+//! migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program
 //! labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`). Once a
@@ -11,6 +12,7 @@
 
 mod apt_repository;
 mod firewall;
+mod getting_started;
 mod inventory;
 mod migrate_by_hand;
 mod migrate_multi_host;
@@ -74,7 +76,12 @@ fn run_main_suite() -> ExitCode {
     let story: Vec<Test<Fixture>> =
         [migrate_by_hand::TO_SKEP, operations::TESTS, migrate_by_hand::BACK].concat();
     std::thread::scope(|scope| {
-        let beside = scope.spawn(|| suite::run(|| boot(&[0]), migrate_single_host::TESTS));
+        let beside = scope.spawn(|| {
+            suite::all([
+                suite::run(|| boot(&[0]), migrate_single_host::TESTS),
+                suite::run(getting_started::build_fixture, getting_started::TESTS),
+            ])
+        });
         let hosts = scope.spawn(|| {
             suite::run(
                 || migrate_multi_host::Swarm::make(boot(&[0; 3])?),
@@ -100,22 +107,27 @@ fn build() -> Result<Fixture> {
 
 /// Boots machines as [`Machines::boot`] does, and copies both packages to them.
 fn boot(memory: &[u64]) -> Result<Machines> {
-    /// The first boot makes the files that all machines share.
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let package = |name: &str| -> Result<PathBuf> {
-        let path = std::env::var_os(name).with_context(|| format!("{name} names no package"))?;
-        Ok(PathBuf::from(path))
-    };
-    let (package, package_next) = (package("SKEP_PACKAGE")?, package("SKEP_PACKAGE_NEXT")?);
-    let machines = {
-        let _turn = ONE_AT_A_TIME.lock();
-        Machines::boot(memory)?
-    };
+    let package_next = package("SKEP_PACKAGE_NEXT")?;
+    let package = package("SKEP_PACKAGE")?;
+    let machines = boot_bare(memory)?;
     machines.on_all(|machine| {
         machine.put(&package, "/root/skep.deb")?;
         machine.put(&package_next, "/root/skep-next.deb")
     })?;
     Ok(machines)
+}
+
+fn boot_bare(memory: &[u64]) -> Result<Machines> {
+    /// The first boot makes the files that all machines share.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock();
+    Machines::boot(memory)
+}
+
+/// Returns the path in this environment variable.
+fn package(variable: &str) -> Result<PathBuf> {
+    let path = std::env::var_os(variable).with_context(|| format!("{variable} names no package"))?;
+    Ok(PathBuf::from(path))
 }
 
 /// Installs a package as a user does. Returns the output of apt and the package.
