@@ -1,8 +1,9 @@
 //! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's
 //! own rules (`lint/tidy.rs`), crate dependencies (`lint/layers.rs`), import cycles (`lint/cycles.rs`),
 //! required packages (`lint/required_crates.rs`), the links of the book (`lint/links.rs`), and security
-//! advisories (`advisories.rs`). It works offline after `setup`.
+//! advisories (`advisories.rs`). It builds the book (`lint/book.rs`). It works offline after `setup`.
 
+mod book;
 mod cycles;
 mod layers;
 mod links;
@@ -21,6 +22,7 @@ pub fn run(is_quick: bool) -> Result<()> {
     let mut results = check_sources();
     if !is_quick {
         setup::run_only(Purpose::LINT, false)?;
+        results.push(step::timed("book", book::run));
         results.push(step::timed("clippy", clippy));
         results.extend(check_dependencies());
     }

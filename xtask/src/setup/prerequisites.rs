@@ -314,6 +314,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         is_installed: has_cargo_deny,
     },
     Prerequisite {
+        purpose: Purpose::Lint,
+        name: "mdBook",
+        reason: "builds the manual",
+        source: Source::Custom("micromamba, or else cargo install", install_mdbook),
+        is_installed: || mdbook().is_file(),
+    },
+    Prerequisite {
         purpose: Purpose::Machines,
         name: "systemd-nspawn",
         reason: "boots the machines",

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
-use skep_tests::{command, target_dir};
+use skep_tests::{command, target_dir, workspace};
 
 use crate::architecture::Architecture;
 use crate::bpf_toolchain::{Compiler, LLVM, check_linker};
@@ -16,6 +16,9 @@ const SEAWEEDFS: &str = "seaweedfs=4.18";
 pub const CARGO_DEB_VERSION: &str = "3.8.0";
 pub const CARGO_DENY_VERSION: &str = "0.20.2";
 pub const CARGO_NEXTEST_VERSION: &str = "0.9.143";
+const MDBOOK_VERSION: &str = "0.5.2";
+/// This directory ignores `CARGO_TARGET_DIR`, because CI runs lint with its own target directory.
+const MDBOOK_DIRECTORY: &str = "target/mdbook";
 
 /// Builds bpf-linker without optimisation, which takes a third of the time. LLVM does nearly all of the
 /// linker's work anyway.
@@ -60,6 +63,21 @@ pub fn install_crate(name: &str, version: &str, options: &[&str]) -> Result<()> 
     step::compile(&format!("build {name}"), &mut command)
 }
 
+/// Debian 12 has no mdBook. The download from conda-forge takes seconds, and a build takes minutes.
+pub fn install_mdbook() -> Result<()> {
+    let directory = workspace().join(MDBOOK_DIRECTORY).display().to_string();
+    if !in_path("micromamba") {
+        return install_crate("mdbook", MDBOOK_VERSION, &["--root", &directory]);
+    }
+    let package = format!("mdbook={MDBOOK_VERSION}");
+    step::run_quiet("download mdBook", &mut conda_forge(&directory, &package))
+}
+
+/// The path of the program that [`install_mdbook`] installs.
+pub fn mdbook() -> PathBuf {
+    workspace().join(MDBOOK_DIRECTORY).join("bin/mdbook")
+}
+
 pub fn install_arm64_library() -> Result<()> {
     let mut rustup = Command::new("rustup");
     rustup.args(["target", "add", &Architecture::Arm64.rust_target()]);
@@ -68,6 +86,11 @@ pub fn install_arm64_library() -> Result<()> {
 
 /// Debian has no small S3 server, so SeaweedFS comes from conda-forge.
 pub fn install_seaweedfs() -> Result<()> {
+    step::run_quiet("download SeaweedFS", &mut conda_forge("seaweedfs", SEAWEEDFS))
+}
+
+/// The command that installs a package into this directory of `target/`.
+fn conda_forge(directory: &str, package: &str) -> Command {
     let mut micromamba = Command::new("micromamba");
     micromamba.args([
         "create",
@@ -75,10 +98,12 @@ pub fn install_seaweedfs() -> Result<()> {
         "--override-channels",
         "--channel",
         "conda-forge",
-        SEAWEEDFS,
     ]);
-    micromamba.arg("--prefix").arg(target_dir().join("seaweedfs"));
-    step::run_quiet("download SeaweedFS", &mut micromamba)
+    micromamba
+        .arg(package)
+        .arg("--prefix")
+        .arg(target_dir().join(directory));
+    micromamba
 }
 
 pub fn seaweedfs() -> bool {
