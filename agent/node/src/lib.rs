@@ -8,6 +8,7 @@
 //! | [`member`] | starts and stops the async tasks that run while the node is in a swarm |
 //! | [`session`] | receives assignments from the leader, and reports the status of the node and its tasks |
 //! | [`reconciler`] | creates, starts, stops and removes containers until they match the assignments |
+//! | [`images`] | fetches images that are in no registry from other nodes |
 //! | [`state`] | the channels between those tasks |
 //! | [`socket_relay`] | serves `/var/run/docker.sock`, also while the agent is down |
 //! | [`core`], [`io`] | pure decisions; the node's own files |
@@ -18,6 +19,7 @@
 pub mod agent;
 mod core;
 pub mod daemon;
+mod images;
 mod io;
 mod logs;
 mod member;

@@ -14,6 +14,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use crate::core::condition::Component;
+use crate::images::ImageFetcher;
 use crate::io::{local_networks, nat};
 use crate::logs::LogStreamer;
 use crate::reverse_tunnel::TunnelOpener;
@@ -187,6 +188,7 @@ impl Member {
         for controller in skep_volume::controllers(&volume_context(context, &channels)) {
             self.spawn(controller);
         }
+        self.spawn(image_fetcher(context, &channels).remove_unneeded());
         self.spawn(manager_discovery::run(manager_discovery::Channels::new(
             &channels,
         )));
@@ -277,6 +279,14 @@ impl Member {
     }
 }
 
+fn image_fetcher(context: &AgentContext, channels: &MemberChannels) -> ImageFetcher {
+    ImageFetcher::new(
+        context.engine.socket(),
+        channels.client.clone(),
+        channels.desired.subscribe(),
+    )
+}
+
 fn volume_context(context: &AgentContext, channels: &MemberChannels) -> skep_volume::NodeContext {
     skep_volume::NodeContext {
         node_id: channels.node_id.clone(),
@@ -285,6 +295,7 @@ fn volume_context(context: &AgentContext, channels: &MemberChannels) -> skep_vol
         state_dir: context.state_dir.clone(),
         run_dir: context.run_dir(),
         engine: context.engine.clone(),
+        images: Arc::new(image_fetcher(context, channels)),
         clock: context.clock.clone(),
         client: channels.client.clone(),
         identity: channels.identity.subscribe(),

@@ -36,6 +36,7 @@ use crate::core::condition::Component;
 use crate::core::container_list::{needs_inspection, without_inspection};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
 use crate::core::stale_files::stale_tasks;
+use crate::images::ImageFetcher;
 
 mod call_limiter;
 mod channels;
@@ -132,6 +133,11 @@ impl Reconciler {
         };
         let worker = Worker {
             volumes: Preparer::new(store),
+            images: ImageFetcher::new(
+                setup.engine.socket(),
+                setup.channels.client.clone(),
+                setup.channels.desired.clone(),
+            ),
             engine: setup.engine,
             files: setup.files,
             sockets: setup.sockets,

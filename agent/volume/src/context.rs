@@ -3,11 +3,20 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use skep_docker::engine::Engine;
 use skep_manager::{Clock, Identity, Manager, NodeClient, TunnelRequest};
+use skep_model::LocalImage;
 use skep_model::desired_state::{DesiredState, Statuses};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio_util::task::TaskTracker;
+
+/// Gets images that are in no registry from other nodes.
+#[async_trait]
+pub trait FetchImage: Send + Sync {
+    /// Fetches the image that `tag` resolved to, unless this node has it. The error is a text for users.
+    async fn fetch(&self, tag: &str, image: &LocalImage) -> Result<(), String>;
+}
 
 /// The settings and channels of a node that is in a swarm. The controllers only read the channels.
 #[derive(Clone)]
@@ -19,6 +28,7 @@ pub struct NodeContext {
     pub state_dir: PathBuf,
     pub run_dir: PathBuf,
     pub engine: Engine,
+    pub images: Arc<dyn FetchImage>,
     pub clock: Clock,
     pub client: Arc<NodeClient>,
     pub identity: watch::Receiver<Identity>,

@@ -29,7 +29,7 @@ mod task_set;
 mod test_timeline;
 mod transport;
 
-pub use context::NodeContext;
+pub use context::{FetchImage, NodeContext};
 use futures_util::future::BoxFuture;
 use transport::listener::Listener;
 

@@ -21,6 +21,7 @@ mod events;
 mod explain;
 mod flows;
 mod gateway;
+mod images;
 mod ingress;
 mod io;
 mod join_tokens;
@@ -84,6 +85,7 @@ pub use daemon::{
     Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
     NodeDaemon,
 };
+pub use io::image_store::ImageStore;
 pub use logs::container_log;
 pub use remote_containers::InboundTunnel;
 pub use resource_usage::fetch_node_usage;

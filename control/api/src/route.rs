@@ -16,8 +16,9 @@ use crate::remote_containers::{self, Caller, caller_uid};
 use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::{
     Api, containers, cron, dashboard, dashboard_stream, deny_list, dns, events, explain, flows, gateway,
-    ingress, join_tokens, logs, metrics, migration, networks, nodes, policy, port_forward, resource_usage,
-    secret_contents, secrets_configs, services, swarm, swarm_backup, system, tasks, upgrade, volumes,
+    images, ingress, join_tokens, logs, metrics, migration, networks, nodes, policy, port_forward,
+    resource_usage, secret_contents, secrets_configs, services, swarm, swarm_backup, system, tasks, upgrade,
+    volumes,
 };
 
 /// Parses the request target, and calls the matching handler.
@@ -87,6 +88,11 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
             };
             secret_contents::handle(api, kind, method.as_str(), name, call.request.into_body()).await
         }
+        ("GET", ["skep", "services", name, "image"]) => images::status(api, name).await,
+        (_, ["skep", "images", reference]) => {
+            images::handle(api, method.as_str(), reference, &query, call.request.into_body()).await
+        }
+        ("POST", ["images", "prune"]) => images::prune(api, call).await,
         ("GET", ["skep", "explain", reference]) => explain::show(api, reference).await,
         ("GET", ["skep", "forward", reference]) => port_forward::open(api, reference, &query, call).await,
         ("GET", ["skep", "containers"]) => tasks::containers(api, &query).await,
@@ -182,6 +188,7 @@ const SWARM_ENDPOINTS: &[&str] = &[
     "measures",
     "moves",
     "secrets",
+    "services",
     "swarm",
     "ui",
     "volumes",

@@ -27,7 +27,7 @@ use crate::response::{
     ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_response, json_array,
     lookup, not_implemented, ok, parse_value, read_bytes, require_manager, rpc_error, version_index,
 };
-use crate::{Api, labels};
+use crate::{Api, images, labels};
 
 /// The first API version that supports `?status`.
 const STATUS_SINCE: ApiVersion = ApiVersion::v1(41);
@@ -64,8 +64,9 @@ pub async fn inspect(api: &Api, reference: &str, query: &Query) -> ApiResult {
     ok(&dto)
 }
 
-/// Parses a spec according to the client's API version.
-async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<ServiceSpec, ApiError> {
+/// Parses a spec according to the client's API version. Also returns whether the client has edited a stored
+/// spec. Only such a spec has the isolation that [`normalize_container`] fills in.
+async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<(ServiceSpec, bool), ApiError> {
     let value = parse_value(&read_bytes(&mut body).await?)?;
     if let Some(feature) = unsupported::service_feature(&value) {
         return Err(not_implemented(feature));
@@ -75,8 +76,9 @@ async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<Se
     }
     let mut spec = decode(value)?;
     versioned_options::adjust(version, &mut spec);
+    let is_read_back = spec.task.container.isolation == "default";
     normalize_container(&mut spec)?;
-    Ok(spec)
+    Ok((spec, is_read_back))
 }
 
 /// Refuses swap without a memory limit, and fills in the same values as Swarm (moby
@@ -98,7 +100,7 @@ fn normalize_container(spec: &mut ServiceSpec) -> Result<(), ApiError> {
 
 pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Incoming>) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let spec = read_spec(body, version).await?;
+    let (spec, _) = read_spec(body, version).await?;
     let manager = require_manager(api.daemon.membership())?;
     let mut spec = resolve_spec(api, &manager, spec).await?;
     labels::check_service(api, &spec, None)?;
@@ -107,6 +109,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
         let state = manager.state().borrow().clone();
         spec.name = name_generator::generate(rand::random(), |name| state.service_named(name).is_some());
     }
+    images::resolve(api, &manager, &mut spec, false, None).await?;
     let id = object_id(rand::random());
     let mut response = json!({"ID": id});
     let warnings = validate::warnings(&spec);
@@ -127,7 +130,7 @@ pub async fn update(
     query: &Query,
 ) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let spec = read_spec(body, api_version).await?;
+    let (spec, is_read_back) = read_spec(body, api_version).await?;
     let version = version_index(query, "service")?;
     let rollback = match query.get("rollback") {
         "" | "none" => false,
@@ -145,6 +148,10 @@ pub async fn update(
         Some(given) => Some(given),
         None => stored_auth(&service, query.get("registryAuthFrom"))?,
     };
+    let image_warning = match rollback {
+        true => None,
+        false => images::resolve(api, &manager, &mut spec, is_read_back, Some(&service)).await?,
+    };
     let state = manager.state().borrow().clone();
     let restored = service.previous_spec.as_ref().filter(|_| rollback);
     let mut warnings = validate::warnings(restored.unwrap_or(&spec));
@@ -152,6 +159,7 @@ pub async fn update(
         warnings.extend(revisions::rollback_warnings(&state, restored));
     }
     warnings.extend(moves::warning(&state, &service, &spec).filter(|_| !rollback));
+    warnings.extend(image_warning);
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     manager
         .propose(Change::UpdateService(UpdateService {

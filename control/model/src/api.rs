@@ -9,6 +9,7 @@ pub mod containers;
 pub mod cron;
 pub mod dns;
 pub mod finding;
+pub mod images;
 pub mod ingress;
 pub mod metrics;
 pub mod net;

@@ -7,6 +7,7 @@ use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::json::{AsString, Labels, StringEnum, base64, is_empty};
+use crate::local_image::LocalImage;
 use crate::secret_config::{PayloadReference, configs, secrets};
 use crate::time::Nanos;
 
@@ -106,6 +107,19 @@ pub struct ContainerSpec {
     #[prost(string, optional, tag = "29")]
     #[serde(skip)]
     pub registry_auth: Option<String>,
+    /// What `image` resolved to, if it is in no registry. The API neither accepts nor returns it.
+    #[prost(message, optional, boxed, tag = "40")]
+    #[serde(skip)]
+    pub local_image: Option<Box<LocalImage>>,
+}
+
+impl ContainerSpec {
+    /// The name of the image in the Engine of a task's node.
+    pub fn engine_image(&self) -> &str {
+        self.local_image
+            .as_ref()
+            .map_or(&self.image, |local| &local.reference)
+    }
 }
 
 /// Security options. An absent option has the Engine's default.

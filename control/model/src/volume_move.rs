@@ -8,6 +8,7 @@ use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::json::StringEnum;
+use crate::local_image::LocalImage;
 use crate::object::Meta;
 use crate::time::Timestamp;
 
@@ -240,4 +241,7 @@ pub struct MoveImage {
     /// The credentials for pulling the image: the service's `X-Registry-Auth`.
     #[prost(string, optional, tag = "2")]
     pub auth: Option<String>,
+    /// Set if the image comes from another node instead of a registry.
+    #[prost(message, optional, tag = "3")]
+    pub local: Option<LocalImage>,
 }

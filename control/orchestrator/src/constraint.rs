@@ -180,6 +180,12 @@ pub fn normalize_arch(arch: &str) -> &str {
     }
 }
 
+/// Whether the node has this architecture, as registries name it.
+pub fn has_architecture(node: &Node, architecture: &str) -> bool {
+    let platform = node.description.as_ref().and_then(|d| d.platform.as_ref());
+    platform.is_some_and(|platform| normalize_arch(&platform.architecture) == architecture)
+}
+
 fn role_name(role: Role) -> &'static str {
     match role {
         Role::Worker => "worker",

@@ -248,6 +248,10 @@ fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, Strin
     let mentions = |needle: &str| err.to_ascii_lowercase().contains(needle);
     let update = |option: &str| format!("docker service update {option} {service}");
     match code {
+        _ if mentions(crate::local_image::FETCH_FAILED) => (
+            " (if no node has the image any more, build it again on a manager)",
+            update("--force"),
+        ),
         _ if mentions("no such image")
             || mentions("not found: manifest")
             || mentions("pull access denied") =>

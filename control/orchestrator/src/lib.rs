@@ -42,6 +42,7 @@ pub mod indexed_table;
 mod indexes;
 pub mod ipam;
 pub mod labels;
+pub mod local_image;
 pub mod metrics;
 pub mod network;
 pub mod overview;

@@ -13,6 +13,7 @@ use crate::{constraint, service_defaults};
 /// These changes are ignored:
 /// - a new placement, if the task's node meets the new constraints,
 /// - new registry credentials, once the image has been pulled,
+/// - other nodes that keep a copy of the same local image,
 /// - default values that are now explicit, because a client read the spec with defaults and sent it back.
 ///
 /// Replicas, service labels and similar settings are not compared.
@@ -61,6 +62,12 @@ fn same_template(desired: &TaskSpec, task: &Task, node: Option<&Node>) -> bool {
             .registry_auth
             .clone_from(&actual.container.registry_auth);
     }
+    if desired.container.engine_image() == actual.container.engine_image() {
+        desired
+            .container
+            .local_image
+            .clone_from(&actual.container.local_image);
+    }
     if desired.placement != actual.placement {
         let met = node.is_some_and(|node| meets_constraints(desired.placement.as_ref(), node));
         if met {
@@ -78,6 +85,25 @@ fn meets_constraints(placement: Option<&Placement>, node: &Node) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_another_local_image_replaces_a_task() {
+        let spec = |reference: &str, node: &str| {
+            let mut spec = TaskSpec::default();
+            spec.container.local_image = Some(Box::new(LocalImage {
+                reference: reference.into(),
+                nodes: vec![node.into()],
+                ..LocalImage::default()
+            }));
+            spec
+        };
+        let task = Task {
+            spec: spec("one", "n1").into(),
+            ..Task::default()
+        };
+        assert!(same_template(&spec("one", "n2"), &task, None));
+        assert!(!same_template(&spec("two", "n1"), &task, None));
+    }
 
     #[test]
     fn defaults_that_are_written_out_replace_nothing() {

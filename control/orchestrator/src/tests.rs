@@ -13,6 +13,7 @@ mod floating_ip;
 mod gateway;
 mod golden;
 mod joining;
+mod local_images;
 mod ports;
 mod probe_key;
 mod properties;

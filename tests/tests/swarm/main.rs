@@ -15,6 +15,7 @@ mod flows;
 mod host_networking;
 mod ipv6;
 mod isolation;
+mod local_images;
 mod networks;
 mod node_rejoin;
 mod placement;
@@ -56,6 +57,7 @@ fn main() -> ExitCode {
         ipv6::TESTS,
         isolation::TESTS,
         registry::TESTS,
+        local_images::TESTS,
         encryption::TESTS,
         clients::logs::TESTS,
         clients::api::TESTS,

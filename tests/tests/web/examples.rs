@@ -174,6 +174,14 @@ fn create_stand_ins(node: &Node) -> Result<()> {
         node.engine(&["commit", "--change", &entrypoint, "stand-in", image])?
             .ok()?;
     }
+    // Skep would copy images that were built on the manager to the other nodes, but not loaded ones.
+    let archive = target_dir().join(format!("stand-ins-{}-{}.tar", std::process::id(), node.name()));
+    let path = archive.to_string_lossy();
+    let mut save = vec!["save", "--output", &path];
+    save.extend(IMAGES.iter().map(|(image, _)| *image));
+    node.engine(&save)?.ok()?;
+    node.engine(&["load", "--quiet", "--input", &path])?.ok()?;
+    fs::remove_file(&archive)?;
     node.engine(&["rm", "stand-in"])?.ok().map(drop)
 }
 

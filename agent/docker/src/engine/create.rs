@@ -80,7 +80,7 @@ pub fn create_params(task: &TaskAssignment, context: &NodeContext) -> Result<Cre
         env: Some(env),
         entrypoint: non_empty_list(&spec.command),
         cmd: non_empty_list(&spec.args),
-        image: Some(spec.image.clone()),
+        image: Some(spec.engine_image().to_string()),
         working_dir: non_empty_string(&spec.dir),
         labels: Some(labels(task, context, &name)),
         exposed_ports: Some(host_ports(task).map(container_port).collect()),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skep_manager::NodeClient;
 use skep_model::NodeDescription;
 use skep_model::desired_state::{DesiredState, Statuses};
 use skep_network::Network;
@@ -12,6 +13,7 @@ use crate::state::{ConditionReporter, MemberChannels};
 
 pub struct Channels {
     pub(super) has_data_plane: bool,
+    pub(super) client: Arc<NodeClient>,
     pub(super) desired: watch::Receiver<DesiredState>,
     pub(super) network: watch::Receiver<Option<Arc<Network>>>,
     pub(super) statuses: watch::Sender<Statuses>,
@@ -24,6 +26,7 @@ impl Channels {
     pub fn new(all: &MemberChannels) -> Channels {
         Channels {
             has_data_plane: all.has_data_plane,
+            client: all.client.clone(),
             desired: all.desired.subscribe(),
             network: all.network.subscribe(),
             statuses: all.statuses.clone(),

@@ -22,6 +22,7 @@ use skep_network::io::nft;
 use skep_orchestrator::docker_socket::Sockets;
 use skep_orchestrator::network::port_limit::is_dynamic;
 use skep_orchestrator::template::spec::expand_spec;
+use skep_volume::FetchImage;
 use skep_volume::identity::prepare::{Preparer, blocking_restore};
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
@@ -32,6 +33,7 @@ use super::channels::Channels;
 use super::etc_files::{self, HostsError};
 use crate::core::condition::Component;
 use crate::core::plan::{Action, LISTEN_DEADLINE_MS, Millis};
+use crate::images::ImageFetcher;
 use crate::io::{dynamic_ports, sockets};
 
 /// Swarm's default of `--stop-grace-period`.
@@ -77,6 +79,7 @@ pub struct Worker {
     pub channels: Channels,
     pub limiter: CallLimiter,
     pub pulls: Pulls,
+    pub images: ImageFetcher,
     pub volumes: Preparer,
     /// Whether the Engine may have built-in images: those of `skep test` and of the gateway.
     pub may_have_builtin_images: Mutex<bool>,
@@ -215,11 +218,17 @@ impl Worker {
         let spec = &task.spec.container;
         let present = self
             .engine
-            .has_image(&spec.image)
+            .has_image(spec.engine_image())
             .await
             .map_err(|e| engine_error_outcome(e, rejected))?;
-        if present && image::is_pinned(&spec.image) {
+        if present && (spec.local_image.is_some() || image::is_pinned(&spec.image)) {
             return Ok(());
+        }
+        if let Some(local) = &spec.local_image {
+            return tokio::select! {
+                fetched = self.images.fetch(&spec.image, local) => fetched.map_err(rejected),
+                () = self.wait_until_cancelled(&task.id) => Err(Outcome::Inspect(task.name(&self.node_id()))),
+            };
         }
         if builtin_images::is_builtin(&spec.image) {
             return self.ensure_builtin_image(&spec.image).await;

@@ -125,8 +125,8 @@ pub fn is_allowed(method: &str, action: &[&str]) -> bool {
     )
 }
 
-/// Whether a manager may send this request to another node. Covers the requests about that node itself or its
-/// volumes.
+/// Whether a manager may send this request to another node. Covers the requests about that node itself, its
+/// volumes, and its copies of local images.
 pub fn is_node_request(method: &str, path: &[&str]) -> bool {
     matches!(
         (method, path),
@@ -137,6 +137,7 @@ pub fn is_node_request(method: &str, path: &[&str]) -> bool {
                 | ["skep", "inventory", _]
                 | ["volumes"]
         ) | ("GET" | "DELETE", ["volumes", _])
+            | ("PUT" | "POST", ["skep", "images", _])
     )
 }
 

@@ -27,6 +27,9 @@ pub async fn check(
     segments: &[&str],
 ) -> Result<(), ApiError> {
     match segments {
+        ["skep", "images", image] if method == "GET" && *image == tunnel.image => Ok(()),
+        // The other end is a worker, and not the manager that relays the connection.
+        _ if !tunnel.image.is_empty() => Err(forbidden()),
         path if tunnel.container_id.is_empty() => match is_node_request(method, path) {
             true => Ok(()),
             false => Err(forbidden()),

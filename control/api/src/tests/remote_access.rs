@@ -16,13 +16,17 @@ async fn remote_request(server: &TestServer, method: &str, path: &str) -> (u16, 
 }
 
 async fn remote_request_for(served: &TestServer, container: &str, method: &str, path: &str) -> (u16, Value) {
-    let (near, far) = tokio::io::duplex(1 << 10);
     let order = TunnelRequest {
         container_id: container.to_string(),
         manager_id: "another".to_string(),
         uid: Some(1000),
         ..TunnelRequest::default()
     };
+    send_through(served, order, method, path).await
+}
+
+async fn send_through(served: &TestServer, order: TunnelRequest, method: &str, path: &str) -> (u16, Value) {
+    let (near, far) = tokio::io::duplex(1 << 10);
     let line = Box::new(far);
     assert!(
         served
@@ -103,5 +107,32 @@ async fn a_node_speaks_of_itself_and_of_nothing_else() {
     ] {
         let (got, answer) = remote_request_for(&server, container, "GET", path).await;
         assert_eq!(got, status, "{container:?} {path}: {answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_relayed_worker_may_only_read_one_image() {
+    let served = manager().await;
+    for path in [
+        "GET /images/skep.local/web:1/json",
+        "GET /images/skep.local/web:1/get",
+    ] {
+        served.engine.respond_with(path, 200, json!({}));
+    }
+    for (method, path, status) in [
+        ("GET", "/skep/images/skep.local%2Fweb:1", 200),
+        ("GET", "/skep/images/skep.local%2Fweb:2", 403),
+        ("POST", "/skep/images/skep.local%2Fweb:1", 403),
+        ("DELETE", "/volumes/data", 403),
+    ] {
+        let request = TunnelRequest {
+            image: "skep.local/web:1".to_string(),
+            ..TunnelRequest::default()
+        };
+        assert_eq!(
+            send_through(&served, request, method, path).await.0,
+            status,
+            "{method} {path}"
+        );
     }
 }

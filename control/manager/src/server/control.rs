@@ -4,6 +4,7 @@
 
 use prost::Message;
 use skep_model::*;
+use skep_orchestrator::local_image;
 use skep_orchestrator::state::By;
 use tonic::{Request, Response, Status};
 
@@ -207,6 +208,15 @@ impl Control for ServerState {
             return Err(Status::not_found("this node has no part in such a lease"));
         }
         self.propose_for_node(Change::ReportLease(report)).await
+    }
+
+    async fn list_images(&self, request: Request<()>) -> Result<Response<ListImagesResponse>, Status> {
+        let node_id = caller(&request)?.node_id;
+        // The node removes all other local images, so the state must be current.
+        self.proposer.barrier().await.map_err(to_status)?;
+        let state = self.group.state().borrow().clone();
+        let references = Vec::from_iter(local_image::assigned(&state, &node_id));
+        Ok(Response::new(ListImagesResponse { references }))
     }
 
     async fn update_attachment(

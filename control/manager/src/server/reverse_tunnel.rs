@@ -4,11 +4,13 @@
 //! the API request.
 //!
 //! Also relays the data of a volume move or replication if the source cannot reach the target
-//! (`rpc/peer_tls.rs` encrypts that data).
+//! (`rpc/peer_tls.rs` encrypts that data), and the local images that nodes fetch from each other.
 
 use std::pin::Pin;
 
 use skep_common::chain;
+use skep_orchestrator::local_image;
+use skep_orchestrator::state::ClusterState;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -69,31 +71,15 @@ impl ReverseTunnel for ServerState {
     ) -> Result<Response<Self::RelayStream>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut chunks = request.into_inner();
-        let move_id = first_message(&mut chunks, "a relay begins with its move")
-            .await?
-            .id;
+        let id = first_message(&mut chunks, "a relay begins with its id").await?.id;
         let state = self.group.state().borrow().clone();
-        let volume_move = state
-            .volume_moves
-            .get(&move_id)
-            .filter(|volume_move| volume_move.phase().is_in_progress());
-        let replication = state
-            .volume_replications
-            .get(&move_id)
-            .map(|replication| (&replication.from, &replication.to));
-        let ends = volume_move
-            .map(|volume_move| (&volume_move.from, &volume_move.to))
-            .or(replication)
-            .filter(|(from, _)| **from == node_id);
-        let (_, to) =
-            ends.ok_or_else(|| Status::not_found("this node is not the source of such a move or copy"))?;
-        let tunnel_request = TunnelRequest {
-            move_id,
-            ..TunnelRequest::default()
+        let (to, tunnel_request) = match id.split_once('@') {
+            Some((image, source)) => (source, image_request(&state, &node_id, image)?),
+            None => move_request(&state, &node_id, &id)?,
         };
         let target = self.node_requests.open(to, tunnel_request).await;
         let target = target.map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut target = target.ok_or_else(|| Status::unavailable("the target does not answer"))?;
+        let mut target = target.ok_or_else(|| Status::unavailable("the other node does not respond"))?;
         let (sender, responses) = mpsc::channel(CHUNK_QUEUE_SIZE);
         let mut source = join_streams(Side::Server, chunks, sender);
         tokio::spawn(async move {
@@ -101,9 +87,47 @@ impl ReverseTunnel for ServerState {
                 copy_bidirectional_with_sizes(&mut source, &mut target, RELAY_BUFFER_SIZE, RELAY_BUFFER_SIZE)
                     .await
             {
-                tracing::debug!(error = %chain(&error), "a relayed connection of a move broke");
+                tracing::debug!(error = %chain(&error), "a relayed connection broke");
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(responses).map(Ok))))
     }
+}
+
+/// Returns the request for the node that has a local image, if the image is assigned to the caller.
+fn image_request(state: &ClusterState, caller: &str, image: &str) -> Result<TunnelRequest, Status> {
+    if !local_image::assigned(state, caller).contains(image) {
+        return Err(Status::not_found("the image is not assigned to this node"));
+    }
+    Ok(TunnelRequest {
+        image: image.to_string(),
+        ..TunnelRequest::default()
+    })
+}
+
+/// Returns the target of a move or a replication and the request for it, if the caller is the source.
+fn move_request<'a>(
+    state: &'a ClusterState,
+    caller: &str,
+    id: &str,
+) -> Result<(&'a str, TunnelRequest), Status> {
+    let volume_move = state
+        .volume_moves
+        .get(id)
+        .filter(|volume_move| volume_move.phase().is_in_progress());
+    let replication = state
+        .volume_replications
+        .get(id)
+        .map(|replication| (&replication.from, &replication.to));
+    let ends = volume_move
+        .map(|volume_move| (&volume_move.from, &volume_move.to))
+        .or(replication)
+        .filter(|(from, _)| *from == caller);
+    let (_, to) =
+        ends.ok_or_else(|| Status::not_found("this node is not the source of such a move or copy"))?;
+    let request = TunnelRequest {
+        move_id: id.to_string(),
+        ..TunnelRequest::default()
+    };
+    Ok((to, request))
 }

@@ -71,6 +71,8 @@ pub const LABELS: &[Label] = &[
         "How long a task's open connections can delay its stop signal"),
     label("skep.update.deadline", &[Service], AnyDuration, &[], "`10m` plus the health check's start period",
         "How long a new task of an update or a drain may take until it runs. `0` means no limit"),
+    label("skep.image.local", &[Service], Bool, &[], "`true` for an image that was built on the manager",
+        "The image [comes from the manager](../guides/local-images.md), and no registry is asked"),
     label("skep.placement.strategy", &[Service], Keyword, &["spread", "binpack"], "`spread`",
         "`binpack` prefers the node with the least unreserved CPU and memory"),
     label("skep.rebalance", &[Service], Bool, &[], "`false`",

@@ -109,6 +109,7 @@ fn fast_path_nodes<'a>(
         filters.fits(info).is_ok()
             && filters.penalty(info.node) == 0
             && info.service_tasks(filters.service_id) == 0
+            && !filters.lacks_image(info.node)
     };
     let infos: Vec<NodeInfo> = loads
         .least_loaded_first(state)
@@ -214,6 +215,7 @@ fn rank(filters: &TaskFilters, info: &NodeInfo, index: usize) -> NodeRank {
         penalty: filters.penalty(info.node),
         free_share: if filters.packed { info.free_share() } else { 0 },
         service_tasks: info.service_tasks(filters.service_id),
+        lacks_image: filters.lacks_image(info.node),
         tasks: info.tasks,
         index,
     }

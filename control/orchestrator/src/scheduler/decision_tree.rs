@@ -18,6 +18,8 @@ pub struct NodeRank {
     /// services it is 0.
     pub free_share: u64,
     pub service_tasks: usize,
+    /// See `TaskFilters::lacks_image`.
+    pub lacks_image: bool,
     pub tasks: usize,
     /// The node's index in the list of candidates.
     pub index: usize,
@@ -106,6 +108,7 @@ mod tests {
             penalty: 0,
             free_share: 0,
             service_tasks: of_service,
+            lacks_image: false,
             tasks: of_service,
             index: number,
         }

@@ -182,6 +182,13 @@ impl<'a> TaskFilters<'a> {
         penalty.copied().unwrap_or(0)
     }
 
+    /// Whether the task belongs to an update, and the node may have to fetch its local image first. With
+    /// `stop-first`, a failed transfer would leave the slot without a task.
+    pub fn lacks_image(&self, node: &Node) -> bool {
+        let image = self.task.spec.container.local_image.as_ref();
+        self.task.update != 0 && image.is_some_and(|image| !image.nodes.contains(&node.id))
+    }
+
     pub fn has_preferences(&self) -> bool {
         self.task
             .spec
@@ -239,7 +246,11 @@ impl<'a> TaskFilters<'a> {
                 constraints.is_some_and(|all| constraint::all_met(all, node))
                     || self.unpinned_on == Some(&node.id)
             }
-            Filter::Platform => fits_platform(node, placement.map_or(&[], |p| &p.platforms)),
+            Filter::Platform => {
+                let image = self.task.spec.container.local_image.as_ref();
+                fits_platform(node, placement.map_or(&[], |p| &p.platforms))
+                    && image.is_none_or(|image| constraint::has_architecture(node, &image.architecture))
+            }
             Filter::HostPort => !host_ports(self.task).any(|port| info.host_ports.contains(&port)),
             Filter::MaxReplicas => {
                 let max_replicas = placement.map_or(0, |p| p.max_replicas);

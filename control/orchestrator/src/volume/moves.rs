@@ -427,6 +427,17 @@ pub fn peer(node: &Node) -> MovePeer {
     }
 }
 
+/// The local images that the target of a move fetches.
+pub fn local_images(state: &ClusterState, volume_move: &VolumeMove) -> Vec<LocalImage> {
+    let mut assignment = MoveAssignment::default();
+    add_prerequisites(state, volume_move, &mut assignment);
+    assignment
+        .images
+        .into_iter()
+        .filter_map(|image| image.local)
+        .collect()
+}
+
 /// Adds the images and bind-mount paths that the tasks need on the target.
 fn add_prerequisites(state: &ClusterState, volume_move: &VolumeMove, assignment: &mut MoveAssignment) {
     let group = VolumeUsers::on_node(state, &volume_move.from).group(&volume_move.volumes);
@@ -441,6 +452,7 @@ fn add_prerequisites(state: &ClusterState, volume_move: &VolumeMove, assignment:
         images.insert(MoveImage {
             name: container.image.clone(),
             auth: container.registry_auth.clone(),
+            local: container.local_image.as_deref().cloned(),
         });
         let binds = container.mounts.iter();
         let binds = binds.filter(|mount| mount.kind() == MountKind::Bind && !mount.bind.create_mountpoint);

@@ -21,6 +21,7 @@ pub fn container(spec: &mut Message) -> ContainerSpec {
         mounts: spec.list(8, "Mounts", mount),
         stop_grace_period: spec.nanos(9),
         registry_auth: login.filter(|login| !login.is_empty()),
+        local_image: None,
         groups: spec.strings(11),
         secrets: spec.list(12, "Secrets", reference),
         tty: spec.flag(13),

@@ -158,6 +158,8 @@ pub fn comparable(spec: &ServiceSpec, desired: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     service_defaults::insert(&mut spec);
     spec.endpoint.get_or_insert_default();
+    // Docker Swarm knows only the image's tag.
+    spec.task.container.local_image = None;
     if desired.task.container.registry_auth.is_none() {
         spec.task.container.registry_auth = None;
     }

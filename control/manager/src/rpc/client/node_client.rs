@@ -283,6 +283,24 @@ impl NodeClient {
         opened
     }
 
+    /// Opens a connection to the API of `source`, on which this node may read one local image.
+    pub async fn open_image_relay(
+        &self,
+        image: &str,
+        source: &PeerAssignment,
+    ) -> Result<ByteStream, ClientError> {
+        self.open_relay(&format!("{image}@{}", source.node_id), &source.underlay)
+            .await
+    }
+
+    /// Lists the references of the local images that this node must keep.
+    pub async fn list_images(&self) -> Result<Vec<String>, ClientError> {
+        let response = self.call(CALL_TIMEOUT, (), |channel, request| async {
+            Ok(Some(ControlClient::new(channel).list_images(request).await?))
+        });
+        Ok(response.await?.into_inner().references)
+    }
+
     /// Starts a streaming call to the manager at `address`, and wraps it as a byte stream. `id` is sent in
     /// the first chunk.
     async fn open_stream<F>(

@@ -49,6 +49,7 @@ const SERVED: &[(&str, &str)] = &[
     ("Control/ReportVolumes", "---++++--++-"),
     ("Control/ReportReplication", "---++++--++-"),
     ("Control/ReportLease", "---++++--++-"),
+    ("Control/ListImages", "---++++--++-"),
     ("Ca/GetRoot", "+--++++-+++-"),
     ("Ca/Issue", "+--++++-+++-"),
     ("Ca/Renew", "---++++--++-"),

@@ -1,0 +1,175 @@
+//! Fetches images that are in no registry from other nodes, and removes them when they are no longer needed. A
+//! manager relays each transfer, and refuses an image that is not assigned to this node.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use rand::seq::IteratorRandom;
+use skep_api::ImageStore;
+use skep_host::error_format::chain;
+use skep_manager::{ClientError, NodeClient};
+use skep_model::desired_state::DesiredState;
+use skep_model::{LocalImage, PeerAssignment};
+use skep_orchestrator::local_image::FETCH_FAILED;
+use skep_volume::FetchImage;
+use tokio::sync::{Mutex, watch};
+
+/// How many other nodes are tried after those that should have a copy. They may have run a task.
+const MAX_OTHER_SOURCES: usize = 8;
+/// How many failed sources an error names.
+const MAX_REASONS: usize = 3;
+/// The time between two searches for unneeded images.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
+
+pub struct ImageFetcher {
+    store: ImageStore,
+    client: Arc<NodeClient>,
+    desired: watch::Receiver<DesiredState>,
+    /// Held during a transfer, so that several tasks with one image fetch it once.
+    transfer: Mutex<()>,
+}
+
+impl ImageFetcher {
+    pub fn new(
+        engine_socket: &Path,
+        client: Arc<NodeClient>,
+        desired: watch::Receiver<DesiredState>,
+    ) -> Self {
+        ImageFetcher {
+            store: ImageStore::new(engine_socket.to_path_buf()),
+            client,
+            desired,
+            transfer: Mutex::new(()),
+        }
+    }
+
+    /// The nodes to try, in order.
+    fn sources(&self, image: &LocalImage) -> Vec<PeerAssignment> {
+        let desired = self.desired.borrow().clone();
+        let peers = &desired.assignments.peers;
+        let mut sources = Vec::from_iter(image.nodes.iter().filter_map(|id| peers.get(id)));
+        let others = peers
+            .values()
+            .filter(|peer| peer.ready && !image.nodes.contains(&peer.node_id));
+        sources.extend(others.sample(&mut rand::rng(), MAX_OTHER_SOURCES));
+        sources.retain(|peer| peer.node_id != desired.node_id);
+        sources.into_iter().cloned().collect()
+    }
+
+    async fn fetch_from(&self, source: &PeerAssignment, reference: &str) -> Result<(), String> {
+        if !source.ready {
+            return Err("the node is down".to_string());
+        }
+        let stream = match self.client.open_image_relay(reference, source).await {
+            Ok(stream) => stream,
+            Err(ClientError::Unreachable { last }) => {
+                return Err(format!("no connection through manager {last}"));
+            }
+            Err(error) => return Err(chain(&error)),
+        };
+        tracing::info!(reference, source = source.hostname, "fetching an image");
+        self.store
+            .fetch(stream, reference)
+            .await
+            .map_err(|error| error.message)
+    }
+
+    /// Removes the images that the managers no longer assign to this node. Never returns.
+    pub async fn remove_unneeded(self) {
+        let unneeded = || async {
+            let stored = self.store.list().await?;
+            if stored.is_empty() {
+                return Ok(BTreeSet::new());
+            }
+            let needed = self.client.list_images().await?;
+            let references = stored.into_iter().map(|(reference, _)| reference);
+            Ok(references
+                .filter(|reference| !needed.contains(reference))
+                .collect())
+        };
+        let store = &self.store;
+        let remove = |reference: String| async move {
+            if let Err(error) = store.remove(&reference).await {
+                tracing::info!(reference, error = error.message, "an unneeded image stays");
+            }
+        };
+        clean_up(unneeded, remove).await;
+    }
+}
+
+#[async_trait]
+impl FetchImage for ImageFetcher {
+    async fn fetch(&self, tag: &str, image: &LocalImage) -> Result<(), String> {
+        let _transfer = self.transfer.lock().await;
+        let adopted = self.store.adopt(&image.reference, tag).await;
+        if adopted.map_err(|error| format!("{FETCH_FAILED} {tag}: {error}"))? {
+            return Ok(());
+        }
+        let mut reasons = Vec::new();
+        for source in self.sources(image) {
+            match self.fetch_from(&source, &image.reference).await {
+                Ok(()) => return Ok(()),
+                Err(reason) => reasons.push(format!("from {}: {reason}", source.hostname)),
+            }
+        }
+        reasons.truncate(MAX_REASONS);
+        if reasons.is_empty() {
+            return Err(format!("{FETCH_FAILED} {tag}: no other node has it"));
+        }
+        Err(format!("{FETCH_FAILED} {tag} {}", reasons.join("; ")))
+    }
+}
+
+/// Removes each image that two searches in a row find `unneeded`. One search is not enough, because a manager
+/// copies an image before it stores the service that needs it.
+async fn clean_up<U, R>(unneeded: impl Fn() -> U, remove: impl Fn(String) -> R)
+where
+    U: Future<Output = anyhow::Result<BTreeSet<String>>>,
+    R: Future<Output = ()>,
+{
+    let mut previous = BTreeSet::new();
+    loop {
+        tokio::time::sleep(CLEANUP_INTERVAL).await;
+        let current = unneeded().await.unwrap_or_else(|error| {
+            tracing::warn!(error = format!("{error:#}"), "search for unneeded images");
+            BTreeSet::new()
+        });
+        for reference in current.intersection(&previous) {
+            remove(reference.clone()).await;
+        }
+        previous = current;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::future::ready;
+
+    use anyhow::Context;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_image_is_removed_only_if_two_searches_in_a_row_find_it_unneeded() {
+        let searches = [Some("deployed old"), Some("old unsure"), None, Some("unsure")];
+        let searches = RefCell::new(searches.into_iter());
+        let unneeded = || {
+            let found = searches.borrow_mut().next().flatten().context("no manager");
+            ready(found.map(|names| names.split(' ').map(String::from).collect()))
+        };
+        let removed = RefCell::new(Vec::new());
+        let remove = |reference| {
+            removed.borrow_mut().push(reference);
+            ready(())
+        };
+        let cleaning = clean_up(unneeded, remove);
+        tokio::time::timeout(CLEANUP_INTERVAL * 10, cleaning)
+            .await
+            .unwrap_err();
+        assert_eq!(removed.into_inner(), ["old"]);
+    }
+}

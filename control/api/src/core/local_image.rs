@@ -1,0 +1,188 @@
+//! Decides whether a request resolves its image's tag on this manager, and which image the service then gets.
+
+use serde_json::Value;
+use skep_model::{LocalImage, Service, ServiceSpec, Timestamp};
+use skep_orchestrator::local_image::{LABEL, reference};
+use skep_orchestrator::{labels, service_defaults};
+
+use super::image_config::ImageConfig;
+
+/// Where a request's image comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Registry,
+    /// The service keeps its image, even if the tag has moved.
+    Unchanged,
+    /// This manager, if it has built the image and no registry has the tag.
+    Detect,
+    /// This manager.
+    Local,
+}
+
+/// Returns the service's local image, if `spec` names the same tag.
+pub fn previous<'a>(spec: &ServiceSpec, old: Option<&'a Service>) -> Option<&'a LocalImage> {
+    let container = &old?.spec.task.container;
+    let image = container.local_image.as_deref();
+    image.filter(|_| container.image == spec.task.container.image)
+}
+
+/// Chooses the source. `is_read_back` means that the client has edited the stored spec, as
+/// `docker service update` and `scale` do, instead of building a spec from a file.
+///
+/// # Errors
+/// The label asks for a local image, but the name is not a tag.
+pub fn source(spec: &ServiceSpec, is_read_back: bool, old: Option<&Service>) -> Result<Source, String> {
+    let name = &spec.task.container.image;
+    let label = labels::flag(&spec.labels, LABEL);
+    let same = old.filter(|old| {
+        old.spec.task.container.image == *name && labels::flag(&old.spec.labels, LABEL) == label
+    });
+    if same.is_some_and(|old| keeps_image(spec, is_read_back, old)) {
+        return Ok(Source::Unchanged);
+    }
+    let is_tag = !name.is_empty() && !name.contains('@') && !name.starts_with("sha256:");
+    match label {
+        Some(true) if is_tag => Ok(Source::Local),
+        Some(true) => Err(format!(
+            "{LABEL}=true needs a tag, but the image is {name:?}: if Docker added the digest, use --no-resolve-image or --resolve-image never"
+        )),
+        None if is_tag && !names_registry(name) && !name.starts_with("skep-own:") => Ok(Source::Detect),
+        _ => Ok(Source::Registry),
+    }
+}
+
+/// `--image` with the same tag is not visible in a request, so an edit that changes nothing counts as one.
+/// Any other edit, except `--force`, must not deploy a build that nobody has asked for.
+fn keeps_image(spec: &ServiceSpec, is_read_back: bool, old: &Service) -> bool {
+    let [new, stored] = [spec, &old.spec].map(|spec| {
+        let mut spec = spec.clone();
+        service_defaults::insert(&mut spec);
+        // Requests do not have these fields.
+        let container = &mut spec.task.container;
+        container.registry_auth = None;
+        container.local_image = None;
+        for reference in container.secrets.iter_mut().chain(&mut container.configs) {
+            reference.revision = 0;
+        }
+        spec
+    });
+    // Deploying an unchanged stack after a migration from Docker Swarm must replace no task.
+    let is_imported = old.import.is_some() && old.spec.task.container.local_image.is_none();
+    (is_read_back && new != stored && new.task.force_update == stored.task.force_update)
+        || (is_imported && new.task == stored.task)
+}
+
+/// Whether the name starts with a host (distribution/reference `splitDockerDomain`).
+fn names_registry(name: &str) -> bool {
+    name.split_once('/')
+        .is_some_and(|(first, _)| first.contains(['.', ':']) || first == "localhost")
+}
+
+/// Whether an inspected image may have been built on this node. False for a loaded image, which users load on
+/// every node. The containerd store describes pulled and built images alike, so only the registry can tell them
+/// apart.
+pub fn may_be_built(image: &Value) -> bool {
+    match image["Descriptor"].as_object() {
+        Some(_) => image["Descriptor"]["annotations"]["io.containerd.image.name"].is_null(),
+        None => image["RepoDigests"][0].is_null() && tagged_at(image) != 0,
+    }
+}
+
+fn tagged_at(image: &Value) -> Timestamp {
+    let time = image["Metadata"]["LastTagTime"].as_str();
+    let time = time.and_then(|time| time.parse::<jiff::Timestamp>().ok());
+    time.and_then(|time| time.as_nanosecond().try_into().ok())
+        .unwrap_or(0)
+}
+
+/// Chooses between the `inspected` image of the manager `node_id`, and the `previous` image of the same tag.
+/// An old build on one manager never replaces a newer build of another manager.
+pub fn choose(tag: &str, inspected: &Value, node_id: &str, previous: Option<&LocalImage>) -> LocalImage {
+    let found = LocalImage {
+        reference: reference(tag, &ImageConfig::from_inspect(inspected).digest()),
+        architecture: inspected["Architecture"].as_str().unwrap_or_default().to_string(),
+        tagged_at: tagged_at(inspected),
+        nodes: vec![node_id.to_string()],
+    };
+    let stays = |previous: &&LocalImage| {
+        let is_stale = previous.nodes.first() != found.nodes.first() && found.tagged_at < previous.tagged_at;
+        previous.reference == found.reference || is_stale
+    };
+    previous.filter(stays).cloned().unwrap_or(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn spec(image: &str, label: Option<&str>) -> ServiceSpec {
+        let mut spec = ServiceSpec::default();
+        spec.task.container.image = image.to_string();
+        spec.labels
+            .extend(label.map(|value| (LABEL.to_string(), value.to_string())));
+        spec
+    }
+
+    #[test]
+    fn the_name_and_the_label_choose_the_source() {
+        let of = |image, label| source(&spec(image, label), false, None);
+        assert_eq!(of("shop/web:1", None), Ok(Source::Detect));
+        assert_eq!(of("web", Some("false")), Ok(Source::Registry));
+        for image in [
+            "web@sha256:1",
+            "r.example/web",
+            "r:5000/web",
+            "localhost/web",
+            "skep-own:gateway",
+        ] {
+            assert_eq!(of(image, None), Ok(Source::Registry), "{image}");
+        }
+        assert_eq!(of("r.example/web", Some("true")), Ok(Source::Local));
+        assert!(of("web@sha256:1", Some("true")).is_err());
+    }
+
+    #[test]
+    fn an_edit_of_something_else_keeps_the_image() {
+        let mut old = Service {
+            spec: spec("web", None),
+            ..Service::default()
+        };
+        let mut new = old.spec.clone();
+        assert_eq!(source(&new, true, Some(&old)), Ok(Source::Detect));
+        old.import = Some(Default::default());
+        assert_eq!(source(&new, false, Some(&old)), Ok(Source::Unchanged));
+        new.task.container.env.push("A=1".into());
+        assert_eq!(source(&new, true, Some(&old)), Ok(Source::Unchanged));
+        assert_eq!(source(&new, false, Some(&old)), Ok(Source::Detect));
+        new.task.force_update += 1;
+        assert_eq!(source(&new, true, Some(&old)), Ok(Source::Detect));
+    }
+
+    #[test]
+    fn pulled_and_loaded_images_are_not_built() {
+        let classic =
+            |digests: Value, time| json!({"RepoDigests": digests, "Metadata": {"LastTagTime": time}});
+        assert!(may_be_built(&classic(json!([]), "2026-01-01T00:00:00Z")));
+        assert!(!may_be_built(&classic(json!([]), "0001-01-01T00:00:00Z")));
+        assert!(!may_be_built(&classic(
+            json!(["web@sha256:1"]),
+            "2026-01-01T00:00:00Z"
+        )));
+        assert!(may_be_built(&json!({"Descriptor": {"size": 1}})));
+        assert!(!may_be_built(
+            &json!({"Descriptor": {"annotations": {"io.containerd.image.name": "web"}}})
+        ));
+    }
+
+    #[test]
+    fn an_old_build_of_another_manager_is_ignored() {
+        let built = |year: u32| json!({"Config": {"Cmd": [year]}, "Metadata": {"LastTagTime": format!("{year}-01-01T00:00:00Z")}});
+        let current = choose("web", &built(2025), "one", None);
+        assert_eq!(choose("web", &built(2024), "two", Some(&current)), current);
+        assert_eq!(choose("web", &built(2025), "two", Some(&current)), current);
+        assert_ne!(choose("web", &built(2026), "two", Some(&current)), current);
+        assert_ne!(choose("web", &built(2024), "one", Some(&current)), current);
+    }
+}

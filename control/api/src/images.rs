@@ -1,0 +1,293 @@
+//! Images that are in no registry. A manager resolves a service's tag in its own Engine, and copies the image to
+//! other nodes before the service changes. A failed transfer therefore stops no task. Also serves those nodes'
+//! side (`/skep/images`), and protects the images from `docker image prune`.
+//!
+//! `core/local_image.rs` decides which images are local, and `agent/node/src/images.rs` fetches an image for a
+//! task on any other node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use hyper::body::Incoming;
+use hyper::header::HOST;
+use hyper::{Request, Response, StatusCode};
+use skep_manager::Manager;
+use skep_model::api::images::ImageStatus;
+use skep_model::{LocalImage, Service, ServiceSpec};
+use skep_orchestrator::local_image::{self, LABEL};
+use tokio::time::timeout;
+
+use crate::Api;
+use crate::core::find;
+use crate::core::image::is_reference;
+use crate::core::local_image::{Source, choose, may_be_built, previous, source};
+use crate::core::query::Query;
+use crate::daemon::ApiError;
+use crate::io::engine::read;
+use crate::io::image_store::{ImageStore, adopt_on_node};
+use crate::proxy::{ApiRequest, proxy_with_body};
+use crate::response::{
+    ApiResult, api_error, bad_request, empty, empty_body, full_body, ok, unavailable, with_content_type,
+};
+
+/// How long the Engine may take to inspect an image. Services with images from a registry must not depend on
+/// the manager's Engine.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A registry that does not respond within this time counts as not having the image.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_COPIES: usize = 4;
+/// How many nodes are tried for the second copy.
+const MAX_STANDBY_ATTEMPTS: usize = 3;
+/// The max length of [`LocalImage::nodes`], which is part of every task.
+const MAX_RECORDED_NODES: usize = 64;
+
+/// Sets the spec's local image, if it has one, and copies that image to the nodes that need it first. `old` is
+/// the service that is updated. Returns a warning for the client.
+pub async fn resolve(
+    api: &Api,
+    manager: &Manager,
+    spec: &mut ServiceSpec,
+    is_read_back: bool,
+    old: Option<&Service>,
+) -> Result<Option<String>, ApiError> {
+    let source = source(spec, is_read_back, old).map_err(bad_request)?;
+    let previous = previous(spec, old);
+    let mut image = find_image(api, spec, source, previous).await?;
+    let mut warning = None;
+    match &mut image {
+        Some(image) if source == Source::Unchanged => warning = moved_tag_warning(api, spec, image).await,
+        Some(image) => {
+            let is_new = previous != Some(&*image);
+            // An earlier image may be only on other nodes.
+            if adopt(api, spec, image).await? {
+                distribute(api, manager, spec, old.filter(|_| is_new), image).await?;
+            } else if is_new {
+                return Err(unavailable(
+                    "the image was replaced during the request: try again",
+                ));
+            }
+        }
+        None => {}
+    }
+    spec.task.container.local_image = image.map(Box::new);
+    Ok(warning)
+}
+
+/// `GET /skep/services/NAME/image`
+pub async fn status(api: &Api, name: &str) -> ApiResult {
+    let (_, state) = api.fresh_state().await?;
+    let service = find::service(&state, name)?.as_ref();
+    let current = service.spec.task.container.local_image.as_deref();
+    let source = source(&service.spec, false, Some(service)).map_err(bad_request)?;
+    let image = find_image(api, &service.spec, source, current).await?;
+    let changed = image.as_ref() != current;
+    ok(&ImageStatus { changed })
+}
+
+/// Returns what the spec's tag means now, or `None` for an image from a registry. Changes nothing.
+async fn find_image(
+    api: &Api,
+    spec: &ServiceSpec,
+    source: Source,
+    previous: Option<&LocalImage>,
+) -> Result<Option<LocalImage>, ApiError> {
+    let tag = &spec.task.container.image;
+    let inspected = match source {
+        Source::Registry => return Ok(None),
+        Source::Unchanged => return Ok(previous.cloned()),
+        Source::Detect | Source::Local => inspect(api, tag).await,
+    };
+    let is_unknown = source == Source::Detect && previous.is_none();
+    let image = match inspected {
+        Ok(Some(image)) => image,
+        Ok(None) if source == Source::Local && previous.is_none() => {
+            return Err(bad_request(format!(
+                "{LABEL} is true, but this manager has no image {tag}: build or load it here"
+            )));
+        }
+        Ok(None) => return Ok(previous.cloned()),
+        Err(error) if is_unknown => {
+            tracing::warn!(
+                tag,
+                error = error.message,
+                "assuming that the image is in a registry"
+            );
+            return Ok(None);
+        }
+        Err(error) => return Err(unavailable(format!("cannot look up the image {tag}: {error}"))),
+    };
+    if (is_unknown && !may_be_built(&image)) || (source == Source::Detect && is_in_registry(api, spec).await)
+    {
+        return Ok(None);
+    }
+    Ok(Some(choose(tag, &image, &api.manager_id(), previous)))
+}
+
+async fn inspect(api: &Api, tag: &str) -> Result<Option<serde_json::Value>, ApiError> {
+    let inspected = timeout(INSPECT_TIMEOUT, ImageStore::from(&api.engine).inspect(tag)).await;
+    inspected.map_err(|_| unavailable("the Docker Engine of this node does not respond"))?
+}
+
+async fn is_in_registry(api: &Api, spec: &ServiceSpec) -> bool {
+    let container = &spec.task.container;
+    let mut request = Request::get(format!("/distribution/{}/json", container.image)).header(HOST, "docker");
+    if let Some(auth) = &container.registry_auth {
+        request = request.header("X-Registry-Auth", auth);
+    }
+    let Ok(request) = request.body(empty_body()) else {
+        return false;
+    };
+    let response = timeout(REGISTRY_TIMEOUT, api.engine.send(request)).await;
+    matches!(response, Ok(Ok(response)) if response.status().is_success())
+}
+
+async fn moved_tag_warning(api: &Api, spec: &ServiceSpec, image: &LocalImage) -> Option<String> {
+    let tag = &spec.task.container.image;
+    // Scaling must work without the Engine.
+    let inspected = inspect(api, tag).await.ok()??;
+    (choose(tag, &inspected, &api.manager_id(), Some(image)) != *image).then(|| {
+        let name = &spec.name;
+        format!("{tag} was built again, but the service keeps its image. To deploy the new one: docker service update --force {name}")
+    })
+}
+
+async fn adopt(api: &Api, spec: &ServiceSpec, image: &LocalImage) -> Result<bool, ApiError> {
+    let tag = &spec.task.container.image;
+    let adopted = ImageStore::from(&api.engine).adopt(&image.reference, tag).await;
+    adopted.map_err(|error| unavailable(format!("cannot tag the image {tag}: {error}")))
+}
+
+/// Copies the image to the nodes of the `replaced` service, and makes sure that two nodes have it. Records the
+/// nodes in `image`.
+async fn distribute(
+    api: &Api,
+    manager: &Manager,
+    spec: &ServiceSpec,
+    replaced: Option<&Service>,
+    image: &mut LocalImage,
+) -> Result<(), ApiError> {
+    let tag = &spec.task.container.image;
+    let own_id = api.manager_id();
+    let state = manager.state().borrow().clone();
+    let mut targets = replaced.map_or_else(Vec::new, |service| {
+        let nodes = local_image::running_nodes(&state, &service.id, spec, image);
+        nodes.into_iter().map(str::to_string).collect()
+    });
+    targets.retain(|id| *id != own_id);
+    let reference = image.reference.clone();
+    let copy_to = |node_id: String| {
+        let node = state.name_of_node(&node_id).to_string();
+        let reference = &reference;
+        async move {
+            copy(api, manager, &node_id, reference, tag).await.map_err(|error| {
+                unavailable(format!(
+                    "cannot copy the image {tag} to {node}: {error}. Nothing was changed. Try again when the node is repaired, down or drained"
+                ))
+            })
+        }
+    };
+    let copies = stream::iter(targets.clone()).map(copy_to);
+    copies
+        .buffer_unordered(MAX_CONCURRENT_COPIES)
+        .try_collect::<()>()
+        .await?;
+    image.nodes.retain(|id| state.nodes.contains_key(id));
+    if !image.nodes.contains(&own_id) {
+        image.nodes.push(own_id);
+    }
+    targets.truncate(MAX_RECORDED_NODES - 1);
+    image.nodes.extend(targets);
+    if image.nodes.iter().filter(|id| state.is_ready(id)).count() >= 2 {
+        return Ok(());
+    }
+    let mut standbys = local_image::standby_nodes(&state, spec, image);
+    standbys.truncate(MAX_STANDBY_ATTEMPTS);
+    let mut result = Ok(());
+    for node_id in standbys {
+        result = copy_to(node_id.to_string()).await;
+        match &result {
+            Ok(()) => {
+                image.nodes.push(node_id.to_string());
+                break;
+            }
+            Err(error) => tracing::warn!(error = error.message, "no second copy of an image"),
+        }
+    }
+    result
+}
+
+/// Copies an image from this manager to another node, unless that node has it.
+async fn copy(
+    api: &Api,
+    manager: &Manager,
+    node_id: &str,
+    reference: &str,
+    tag: &str,
+) -> Result<(), ApiError> {
+    let connect = || async {
+        let stream = manager.open_tunnel(node_id, "", None).await?;
+        stream.ok_or_else(|| unavailable("the node does not respond"))
+    };
+    if adopt_on_node(connect().await?, reference, tag).await? {
+        return Ok(());
+    }
+    let stream = connect().await?;
+    tracing::info!(reference, node_id, "copying an image");
+    ImageStore::from(&api.engine).push(stream, reference).await
+}
+
+/// Serves `/skep/images/REFERENCE`: `GET` exports, `POST` imports, and `PUT` adopts an image.
+pub async fn handle(api: &Api, method: &str, reference: &str, query: &Query, body: Incoming) -> ApiResult {
+    if !is_reference(reference) || local_image::digest_of(reference).is_none() {
+        return Err(bad_request(format!(
+            "{reference:?} is not the name of a local image"
+        )));
+    }
+    let store = ImageStore::from(&api.engine);
+    let tag = query.get("tag");
+    match method {
+        "GET" => Ok(with_content_type(
+            StatusCode::OK,
+            "application/x-tar",
+            store.export(reference).await?,
+        )),
+        "POST" => store
+            .import(reference, body)
+            .await
+            .and_then(|()| empty(StatusCode::OK)),
+        "PUT" if is_reference(tag) && store.adopt(reference, tag).await? => empty(StatusCode::OK),
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+/// `POST /images/prune`. Keeps the local images, because no registry has them and a rollback may need them.
+pub async fn prune(api: &Arc<Api>, call: ApiRequest) -> ApiResult {
+    let api = Arc::clone(api);
+    // The temporary containers must be removed even if the client disconnects.
+    let pruned = tokio::spawn(async move {
+        let store = ImageStore::from(&api.engine);
+        let images = store.list().await?;
+        let mut holds = Vec::new();
+        let result = async {
+            for (reference, _) in &images {
+                holds.extend(store.hold(reference).await?);
+            }
+            let (parts, body) = proxy_with_body(&api, call, Vec::new()).await?.into_parts();
+            let body = read(body, "/images/prune").await?;
+            // The Engine removes all but one name of an image that is in use.
+            for (reference, id) in &images {
+                store.tag(id, reference).await?;
+            }
+            Ok::<_, ApiError>(Response::from_parts(parts, full_body(body)))
+        };
+        let mut result = result.await;
+        for id in holds {
+            result = store.release(&id).await.and(result);
+        }
+        result
+    });
+    pruned
+        .await
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+}

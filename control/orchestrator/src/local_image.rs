@@ -1,0 +1,134 @@
+//! Rules for images that are in no registry: their names on nodes, which nodes get a copy before a service
+//! changes, and which images a node may fetch and must keep. `control/api/src/images.rs` resolves the tags.
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+
+use crate::constraint;
+use crate::state::{By, ClusterState, has_ended, is_assigned, should_run};
+use crate::volume::moves;
+
+/// If this label is true, the service's image is the one on the manager that serves the request. If it is
+/// false, every node pulls the image.
+pub const LABEL: &str = "skep.image.local";
+/// The start of every [`LocalImage::reference`]. No registry has this host name.
+pub const PREFIX: &str = "skep.local/";
+/// The start of the error of a task whose node could not get the image.
+pub const FETCH_FAILED: &str = "cannot fetch the local image";
+
+/// Builds the [`LocalImage::reference`] for a tag. `digest` is hexadecimal.
+pub fn reference(tag: &str, digest: &str) -> String {
+    let last = tag.rsplit('/').next().unwrap_or(tag);
+    let name = last.split(':').next().unwrap_or(last);
+    format!("{PREFIX}{name}:{digest}")
+}
+
+/// Returns the digest in a [`LocalImage::reference`], or `None` for any other name.
+pub fn digest_of(reference: &str) -> Option<&str> {
+    Some(reference.strip_prefix(PREFIX)?.split_once(':')?.1)
+}
+
+fn is_usable(image: &LocalImage, node: &Node) -> bool {
+    node.state() != NodeState::Down
+        && node.spec.availability() != Availability::Drain
+        && constraint::has_architecture(node, &image.architecture)
+}
+
+fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
+    let texts = spec.task.placement.as_ref().map_or(&[][..], |p| &p.constraints);
+    constraint::first_unmet(texts, node).is_none()
+}
+
+/// The ids of the nodes that run the service now, and could run `spec` with `image`. Includes nodes that report a
+/// full disk, because an update would stop their tasks.
+pub fn running_nodes<'a>(
+    state: &'a ClusterState,
+    service_id: &str,
+    spec: &ServiceSpec,
+    image: &LocalImage,
+) -> BTreeSet<&'a str> {
+    let tasks = state.tasks.by(By::Service, service_id);
+    let live = tasks.filter(|task| should_run(task) && is_assigned(task) && !has_ended(task));
+    live.filter_map(|task| state.nodes.get(&task.node_id))
+        .filter(|node| is_usable(image, node) && meets_constraints(spec, node))
+        .map(|node| node.id.as_str())
+        .collect()
+}
+
+/// The ids of the nodes that could keep a further copy, best first. Managers come first, because they can
+/// read all of the swarm's data anyway.
+pub fn standby_nodes<'a>(state: &'a ClusterState, spec: &ServiceSpec, image: &LocalImage) -> Vec<&'a str> {
+    let nodes = state.ready_nodes();
+    let mut nodes =
+        Vec::from_iter(nodes.filter(|node| is_usable(image, node) && !image.nodes.contains(&node.id)));
+    nodes.sort_by_cached_key(|node| (node.spec.role() != Role::Manager, !meets_constraints(spec, node)));
+    nodes.into_iter().map(|node| node.id.as_str()).collect()
+}
+
+/// The references of the images that a node may fetch and must keep: those of its tasks, those of tasks that
+/// are moving to it, and its copies for the current and the previous spec of each service.
+pub fn assigned(state: &ClusterState, node_id: &str) -> BTreeSet<String> {
+    let tasks = state.tasks.by(By::Node, node_id);
+    let of_tasks = tasks.filter_map(|task| task.spec.container.local_image.as_deref());
+    let services = state.services.values();
+    let specs = services.flat_map(|service| std::iter::once(&service.spec).chain(&service.previous_spec));
+    let copies = specs
+        .filter_map(|spec| spec.task.container.local_image.as_deref())
+        .filter(|image| image.nodes.iter().any(|id| id == node_id));
+    let incoming = state.volume_moves.values();
+    let of_moves = incoming
+        .filter(|volume_move| volume_move.to == node_id && volume_move.phase().is_in_progress())
+        .flat_map(|volume_move| moves::local_images(state, volume_move));
+    let stored = of_tasks.chain(copies).map(|image| image.reference.clone());
+    stored.chain(of_moves.map(|image| image.reference)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    fn spec(reference: &str, nodes: &[&str]) -> ServiceSpec {
+        let mut spec = ServiceSpec::default();
+        spec.task.container.local_image = Some(Box::new(LocalImage {
+            reference: reference.into(),
+            nodes: nodes.iter().map(|id| id.to_string()).collect(),
+            ..LocalImage::default()
+        }));
+        spec
+    }
+
+    #[test]
+    fn a_reference_has_the_last_part_of_the_name_and_the_digest() {
+        for tag in ["web", "web:1", "host:5000/shop/web", "shop/web:latest"] {
+            assert_eq!(reference(tag, "ab"), "skep.local/web:ab");
+        }
+        assert_eq!(digest_of("skep.local/web:ab"), Some("ab"));
+        assert_eq!(digest_of("web:ab"), None);
+    }
+
+    #[test]
+    fn a_node_is_assigned_only_the_images_of_its_tasks_and_its_copies() {
+        let mut state = ClusterState::default();
+        let service = Service {
+            spec: spec("new", &["builder"]),
+            previous_spec: Some(spec("old", &["builder", "standby"])),
+            ..Service::default()
+        };
+        let task = Task {
+            id: "task".into(),
+            node_id: "worker".into(),
+            spec: service.spec.task.clone(),
+            ..Task::default()
+        };
+        state.services.insert("web".into(), Arc::new(service));
+        state.tasks.insert("task".into(), Arc::new(task));
+        let of = |node_id| Vec::from_iter(assigned(&state, node_id));
+        assert_eq!(of("builder"), ["new", "old"]);
+        assert_eq!(of("standby"), ["old"]);
+        assert_eq!(of("worker"), ["new"]);
+        assert!(of("other").is_empty());
+    }
+}
