@@ -42,6 +42,7 @@ mod route;
 mod secret_contents;
 mod secrets_configs;
 mod services;
+mod stack;
 mod swarm;
 mod swarm_backup;
 mod system;
@@ -90,6 +91,7 @@ pub use logs::container_log;
 pub use remote_containers::InboundTunnel;
 pub use resource_usage::fetch_node_usage;
 pub use route::is_swarm_path;
+pub use stack::{StackCheck, UnrecordedVolume, UnrecordedVolumes};
 pub use volumes::moves::MoveRequest;
 
 /// How long open requests may take to finish at shutdown. Streams in follow mode never end by themselves.

@@ -17,7 +17,7 @@ use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::{
     Api, containers, cron, dashboard, dashboard_stream, deny_list, dns, events, explain, flows, gateway,
     images, ingress, join_tokens, logs, metrics, migration, networks, nodes, policy, port_forward,
-    resource_usage, secret_contents, secrets_configs, services, swarm, swarm_backup, system, tasks, upgrade,
+    resource_usage, secret_contents, secrets_configs, services, stack, swarm, swarm_backup, system, tasks, upgrade,
     volumes,
 };
 
@@ -109,6 +109,8 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("GET", ["skep", "flows"]) => flows::stream_all(api).await,
         ("GET", ["skep", "watch"]) => dashboard_stream::stream(api, &query).await,
         ("POST", ["skep", "ui"]) => dashboard::update_settings(api, call.request.into_body()).await,
+        ("POST", ["skep", "stack", "check"]) => stack::check(api, call.request.into_body()).await,
+        ("GET", ["skep", "stack", "volumes"]) => stack::volumes(api).await,
         ("GET", ["skep", "upgrade"]) => upgrade::show(api).await,
         ("POST", ["skep", "upgrade", "finish"]) => upgrade::finish(api).await,
         ("GET", ["skep", "swarm", "tokens"]) => join_tokens::list(api).await,
@@ -189,6 +191,7 @@ const SWARM_ENDPOINTS: &[&str] = &[
     "moves",
     "secrets",
     "services",
+    "stack",
     "swarm",
     "ui",
     "volumes",

@@ -39,7 +39,7 @@ pub async fn handle(api: &Api, method: &Method, rest: &[&str], query: &Query, ui
     }
 }
 
-pub(super) struct NodeClient<'a> {
+pub(crate) struct NodeClient<'a> {
     pub api: &'a Api,
     pub state: &'a Arc<ClusterState>,
 }
@@ -202,7 +202,7 @@ impl<'a> NodeClient<'a> {
 
     /// Sends a GET request to every node's Engine. Returns the responses, without 404s, and the names of the
     /// nodes that did not respond.
-    async fn get_from_all(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
+    pub async fn get_from_all(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
         let nodes = self.state.nodes.values().map(|node| &**node);
         let members = nodes.filter(|node| !node.has_left);
         let requests = members.map(|node| async move {
