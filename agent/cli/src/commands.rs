@@ -115,7 +115,7 @@ pub enum Command {
         #[command(subcommand)]
         command: volume::VolumeCommand,
     },
-    /// Write a stack file from the running services
+    /// Deploy a Compose project, or export a running stack
     Stack {
         #[command(subcommand)]
         command: stack::StackCommand,

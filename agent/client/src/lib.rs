@@ -33,6 +33,7 @@ use crate::endpoint::Endpoint;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+const IMAGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
 type Connection = SendRequest<Full<Bytes>>;
 
@@ -61,6 +62,23 @@ pub async fn post_empty<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
 pub async fn post_long_running(path: &str, body: Bytes) -> anyhow::Result<Bytes> {
     let request = Request::post(path).header("Host", "skep");
     call(request.body(Full::new(body))?, LONG_REQUEST_TIMEOUT).await
+}
+
+/// Sends a request that may reach a registry or copy an image, with a long timeout. It is a POST request if
+/// it has a body. `login` is the value of the header `X-Registry-Auth`.
+pub async fn with_registry_auth<T: DeserializeOwned>(
+    path: &str,
+    body: Option<&impl Serialize>,
+    login: Option<&str>,
+) -> anyhow::Result<T> {
+    let mut request = match body {
+        Some(body) => build_request(Method::POST, path, serde_json::to_vec(body)?.into())?,
+        None => build_request(Method::GET, path, Bytes::new())?,
+    };
+    if let Some(login) = login {
+        request.headers_mut().insert("X-Registry-Auth", login.parse()?);
+    }
+    decode(&call(request, IMAGE_REQUEST_TIMEOUT).await?)
 }
 
 pub async fn delete<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {

@@ -17,8 +17,8 @@ use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::{
     Api, containers, cron, dashboard, dashboard_stream, deny_list, dns, events, explain, flows, gateway,
     images, ingress, join_tokens, logs, metrics, migration, networks, nodes, policy, port_forward,
-    resource_usage, secret_contents, secrets_configs, services, stack, swarm, swarm_backup, system, tasks, upgrade,
-    volumes,
+    resource_usage, secret_contents, secrets_configs, services, stack, swarm, swarm_backup, system, tasks,
+    upgrade, volumes,
 };
 
 /// Parses the request target, and calls the matching handler.

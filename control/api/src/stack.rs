@@ -26,8 +26,8 @@ use crate::{Api, labels};
 
 const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
 
-/// The body of `POST /skep/stack/check`: the changes of a deployment, in their order. The response is the list
-/// of errors. `N` is the body of a request that creates a network.
+/// The body of `POST /skep/stack/check`: the changes of a deployment, in their order. The response is the
+/// list of errors. `N` is the body of a request that creates a network.
 #[derive(Deserialize, Serialize)]
 pub struct StackCheck<N> {
     pub networks: Vec<N>,
@@ -38,8 +38,8 @@ pub struct StackCheck<N> {
     pub services: Vec<ServiceSpec>,
 }
 
-/// The response to `GET /skep/stack/volumes`: the local volumes whose data the swarm has no record of, such as
-/// those of a Compose project.
+/// The response to `GET /skep/stack/volumes`: the local volumes whose data the swarm has no record of, such
+/// as those of a Compose project.
 #[derive(Default, Deserialize, Serialize)]
 pub struct UnrecordedVolumes {
     pub volumes: Vec<UnrecordedVolume>,

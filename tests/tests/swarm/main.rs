@@ -5,6 +5,7 @@
 //! a guarantee is broken. Tests that break a swarm are in `tests/tests/cluster/`.
 
 mod clients;
+mod compose;
 mod cron;
 mod disk_faults;
 mod dns;
@@ -47,6 +48,7 @@ fn main() -> ExitCode {
         cron::TESTS,
         secrets::TESTS,
         export::TESTS,
+        compose::TESTS,
         service_options::TESTS,
         placement::TESTS,
         volume_moves::TESTS,

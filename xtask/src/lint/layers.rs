@@ -25,7 +25,7 @@ const LAYERS: &[&[&str]] = &[
     &["skep-host", "skep-manager"],
     &["skep-acme", "skep-api", "skep-client", "skep-docker"],
     &["skep-dashboard", "skep-network", "skep-volume"],
-    &["skep-doctor", "skep-migrate", "skep-monitoring"],
+    &["skep-compose", "skep-doctor", "skep-migrate", "skep-monitoring"],
     &["skep-node"],
     &["skep"],
 ];

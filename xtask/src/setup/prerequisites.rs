@@ -223,6 +223,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         is_installed: || seaweedfs() || !in_path("micromamba"),
     },
     Prerequisite {
+        purpose: Purpose::Tests,
+        name: "Docker Compose",
+        reason: "skep stack deploy reads and builds projects with it",
+        source: Source::Custom("micromamba, a few seconds", install_compose),
+        is_installed: || has_compose() || !in_path("micromamba"),
+    },
+    Prerequisite {
         purpose: Purpose::Benches,
         name: "bpftool",
         reason: "reads the run times of the eBPF programs",

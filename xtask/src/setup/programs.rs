@@ -13,6 +13,7 @@ use crate::step;
 
 const BPF_LINKER_VERSION: &str = "0.12.0";
 const SEAWEEDFS: &str = "seaweedfs=4.18";
+const COMPOSE: &str = "docker-compose=5.5";
 pub const CARGO_DEB_VERSION: &str = "3.8.0";
 pub const CARGO_DENY_VERSION: &str = "0.20.2";
 pub const CARGO_NEXTEST_VERSION: &str = "0.9.143";
@@ -87,6 +88,20 @@ pub fn install_arm64_library() -> Result<()> {
 /// Debian has no small S3 server, so SeaweedFS comes from conda-forge.
 pub fn install_seaweedfs() -> Result<()> {
     step::run_quiet("download SeaweedFS", &mut conda_forge("seaweedfs", SEAWEEDFS))
+}
+
+/// Debian 12 has only Compose 1. With `DOCKER_CONFIG=target/compose`, the docker CLI finds this plugin. It
+/// uses the classic builder, because Compose refuses the Buildx of conda-forge, which reports no version.
+pub fn install_compose() -> Result<()> {
+    step::run_quiet("download Docker Compose", &mut conda_forge("compose", COMPOSE))?;
+    Ok(std::os::unix::fs::symlink(
+        "bin",
+        target_dir().join("compose/cli-plugins"),
+    )?)
+}
+
+pub fn has_compose() -> bool {
+    target_dir().join("compose/cli-plugins/docker-compose").exists()
 }
 
 /// The command that installs a package into this directory of `target/`.

@@ -100,7 +100,7 @@ pub fn docker_command(arguments: &[String]) -> Option<String> {
             "init" | "join" | "join-token" | "leave" | "update" | "ca" | "unlock" | "unlock-key",
             ..,
         ]
-        | ["stack", "deploy" | "ls" | "ps" | "rm" | "services" | "config", ..]
+        | ["stack", "ls" | "ps" | "rm" | "services" | "config", ..]
         | ["config", "create" | "inspect" | "ls" | "rm", ..]
         | ["volume", "create", ..] => ("docker", 2),
         _ => return None,

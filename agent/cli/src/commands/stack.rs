@@ -1,5 +1,5 @@
-//! `skep stack export`: prints a stack file for the services of a running stack.
-//! `agent/migrate/src/core/export.rs` builds the file.
+//! `skep stack deploy` and `skep stack export`. `agent/compose` deploys a project, and
+//! `agent/migrate/src/core/export.rs` builds the exported file.
 
 use anyhow::Context;
 use clap::Subcommand;
@@ -10,6 +10,8 @@ use skep_migrate::core::export::export;
 
 #[derive(Debug, Subcommand)]
 pub enum StackCommand {
+    /// Build and deploy a Compose project, and wait until it runs
+    Deploy(skep_compose::Options),
     /// Print a stack file for the services of a stack. Secrets and configs are only named
     Export {
         /// The stack's name, as `docker stack ls` shows it
@@ -18,11 +20,18 @@ pub enum StackCommand {
 }
 
 /// # Errors
-/// Fails if the agent is unreachable or rejects the request, or if there is no such stack.
+/// Fails if the agent is unreachable or rejects a request, if a deployment fails, or if the stack to export
+/// does not exist.
 pub async fn run(command: StackCommand) -> anyhow::Result<()> {
-    let StackCommand::Export { stack } = command;
+    match command {
+        StackCommand::Deploy(options) => skep_compose::run(&options).await,
+        StackCommand::Export { stack } => print_export(&stack).await,
+    }
+}
+
+async fn print_export(stack: &str) -> anyhow::Result<()> {
     let (services, networks): (Vec<Value>, Vec<Value>) = (get("/services").await?, get("/networks").await?);
-    let exported = export(&stack, &services, &networks);
+    let exported = export(stack, &services, &networks);
     let exported =
         exported.with_context(|| format!("there is no stack {stack}: `docker stack ls` lists the stacks"))?;
     exported.notes.iter().for_each(|note| say_error!("{note}"));

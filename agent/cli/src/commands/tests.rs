@@ -226,7 +226,7 @@ fn dockers_commands_are_named() {
         ("-H ssh://manager service ls", Some("docker service ls")),
         ("node", Some("docker node")),
         ("logs web", Some("docker service logs")),
-        ("stack deploy -c shop.yml shop", Some("docker stack deploy")),
+        ("stack rm shop", Some("docker stack rm")),
         ("statsu", None),
     ] {
         let words: Vec<String> = line.split(' ').map(str::to_string).collect();

@@ -1,0 +1,105 @@
+//! Image names, and the rules by which a tag is pinned to its digest in the registry.
+
+use serde::Deserialize;
+use skep_model::{Platform, ServiceSpec};
+
+use super::stack::IMAGE_LABEL;
+
+/// When the registry is asked, as in `docker stack deploy --resolve-image`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum ResolveImage {
+    Always,
+    Changed,
+    Never,
+}
+
+/// The response to `GET /distribution/IMAGE/json`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Distribution {
+    descriptor: Descriptor,
+    platforms: Option<Vec<ImagePlatform>>,
+}
+
+#[derive(Deserialize)]
+struct Descriptor {
+    digest: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ImagePlatform {
+    architecture: String,
+    os: String,
+}
+
+/// Returns the name that the docker CLI sends: with a tag, and without the name of Docker Hub.
+pub fn normalize(image: &str) -> String {
+    let on_hub = image
+        .strip_prefix("docker.io/")
+        .or(image.strip_prefix("index.docker.io/"));
+    let image = on_hub.unwrap_or(image);
+    let official = image.strip_prefix("library/").filter(|name| !name.contains('/'));
+    let image = official.unwrap_or(image);
+    match image.rsplit('/').next().is_some_and(|name| name.contains(':')) {
+        true => image.to_string(),
+        false => format!("{image}:latest"),
+    }
+}
+
+/// Returns the host name of the image's registry, or `None` for Docker Hub.
+pub fn registry(image: &str) -> Option<&str> {
+    let (host, _) = image.split_once('/')?;
+    (host.contains(['.', ':']) || host == "localhost").then_some(host)
+}
+
+/// Keeps the digest and platforms of the existing service, if the file names the same image as before.
+/// Returns whether it does.
+pub fn keep(spec: &mut ServiceSpec, existing: &ServiceSpec) -> bool {
+    let is_same = spec.labels.get(IMAGE_LABEL) == existing.labels.get(IMAGE_LABEL);
+    let image = &existing.task.container.image;
+    // `docker service update --image` changes the image, but not the label.
+    let digest = image.strip_prefix(&spec.task.container.image);
+    if !is_same || !digest.is_some_and(|digest| digest.is_empty() || digest.starts_with('@')) {
+        return false;
+    }
+    if image.contains('@') {
+        let platforms = existing
+            .task
+            .placement
+            .iter()
+            .flat_map(|old| old.platforms.clone());
+        set(spec, image.clone(), platforms.collect());
+    }
+    true
+}
+
+/// Pins `image` to its digest, and restricts the service to the image's platforms.
+pub fn pin(spec: &mut ServiceSpec, distribution: &Distribution) {
+    let mut platforms = Vec::new();
+    for ImagePlatform { architecture, os } in distribution.platforms.iter().flatten() {
+        let platform = Platform {
+            // Nodes report the variant as a part of this architecture (moby/swarmkit#2294).
+            architecture: if architecture == "arm" { "" } else { architecture }.to_string(),
+            os: os.clone(),
+        };
+        // Attestations have an unknown platform.
+        if os != "unknown" && !platforms.contains(&platform) {
+            platforms.push(platform);
+        }
+    }
+    let image = match &spec.task.container.image {
+        image if image.contains('@') => image.clone(),
+        image => format!("{image}@{}", distribution.descriptor.digest),
+    };
+    set(spec, image, platforms);
+}
+
+fn set(spec: &mut ServiceSpec, image: String, platforms: Vec<Platform>) {
+    spec.task.container.image = image;
+    let placement = spec.task.placement.get_or_insert_default();
+    // The key `platform` wins.
+    if placement.platforms.is_empty() {
+        placement.platforms = platforms;
+    }
+}

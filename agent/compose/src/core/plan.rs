@@ -1,0 +1,82 @@
+//! Decides what a deployment does with each service.
+//!
+//! An unchanged service is not updated, because an update would overwrite the spec to which it can roll back.
+//! A deployment keeps no state of its own, so an interrupted one can be run again.
+
+use skep_model::{RestartCondition, ServiceSpec};
+use skep_orchestrator::cron::SCHEDULE_LABEL;
+use skep_orchestrator::state::is_job;
+
+use super::diff;
+use super::stack::StackService;
+use super::swarm::Service;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Action {
+    Create,
+    Update {
+        id: String,
+        /// The version that the plan is based on. The update fails if somebody has changed the service since.
+        version: u64,
+        reasons: Vec<String>,
+    },
+    /// The service is up to date. The deployment only waits for it.
+    Keep,
+}
+
+pub struct Step {
+    pub service: StackService,
+    pub action: Action,
+}
+
+impl Step {
+    /// Plans one service. `reasons` has the changes that the spec does not show, such as a rebuilt image.
+    pub fn new(mut service: StackService, existing: Option<&Service>, mut reasons: Vec<String>) -> Self {
+        let Some(existing) = existing else {
+            let action = Action::Create;
+            return Self { service, action };
+        };
+        let spec = &mut service.spec;
+        reasons.splice(..0, diff::describe(&existing.spec, spec));
+        let counts = &existing.service_status;
+        let is_idle = reasons.is_empty() && !spec.labels.contains_key(SCHEDULE_LABEL);
+        // A job that still runs is from an interrupted deployment. A migration must not be killed halfway.
+        if is_idle && is_job(spec) && counts.running_tasks == 0 {
+            reasons.push("the job runs again".to_string());
+        } else if is_idle && !is_job(spec) && may_give_up(spec) && counts.running_tasks < counts.desired_tasks
+        {
+            spec.task.force_update += 1;
+            reasons.push("its stopped tasks start again".to_string());
+        } else if is_idle && existing.update_status.is_paused() {
+            reasons.push("its paused update continues".to_string());
+        }
+        let action = match reasons.is_empty() {
+            true => Action::Keep,
+            false => Action::Update {
+                id: existing.id.clone(),
+                version: existing.version.index,
+                reasons,
+            },
+        };
+        Self { service, action }
+    }
+
+    /// Returns the step's lines in the list of changes, or `None` if nothing changes.
+    pub fn describe(&self) -> Option<String> {
+        let spec = &self.service.spec;
+        let kind = if is_job(spec) { "job" } else { "service" };
+        match &self.action {
+            Action::Create => Some(format!("+ {kind} {} ({})", spec.name, spec.task.container.image)),
+            Action::Update { reasons, .. } => {
+                Some(format!("~ {kind} {}\n    {}", spec.name, reasons.join("\n    ")))
+            }
+            Action::Keep => None,
+        }
+    }
+}
+
+/// Whether the restart policy can leave a slot without a task.
+fn may_give_up(spec: &ServiceSpec) -> bool {
+    let policy = spec.task.restart.as_ref();
+    policy.is_some_and(|policy| policy.condition() != RestartCondition::Any || policy.max_attempts != 0)
+}

@@ -1,0 +1,317 @@
+//! Judges from a service's tasks whether its deployment is under way, done or has failed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use skep_model::{RestartCondition, ServiceMode, ServiceSpec};
+use skep_orchestrator::cron::SCHEDULE_LABEL;
+use skep_orchestrator::state::is_job;
+
+use super::project::Condition;
+use super::swarm::{Service, Task};
+
+/// How long new tasks must keep running, unless the swarm has monitored them in an update.
+const MONITOR_PERIOD: Duration = Duration::from_secs(5);
+/// How many failures in one slot end a deployment. Many programs exit until their database is up.
+const MAX_FAILURES: usize = 5;
+/// The same limit for tasks that could not even start, for example because their image is missing.
+const MAX_REJECTIONS: usize = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    Pending,
+    /// The containers of all tasks have started.
+    Started,
+    /// All tasks are healthy.
+    Running,
+    Done,
+}
+
+impl Phase {
+    pub fn meets(self, condition: Condition) -> bool {
+        self >= match condition {
+            Condition::Started => Phase::Started,
+            Condition::Healthy => Phase::Running,
+            Condition::Completed => Phase::Done,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Failure {
+    pub reason: String,
+    /// The task whose error and log explain the failure.
+    pub task: Option<Box<Task>>,
+}
+
+/// The progress of one service.
+pub struct Progress {
+    timeout: Duration,
+    is_changed: bool,
+    /// Whether the service was being rolled back to the project's spec before the deployment.
+    was_rollback: bool,
+    /// The tasks that had ended before the deployment.
+    history: BTreeSet<String>,
+    /// The tasks that have failed since. The swarm may delete them at any time.
+    failed: BTreeMap<String, Task>,
+    running_since: Option<Duration>,
+    /// The highest number of ready tasks, and when it was reached.
+    best: Option<(usize, Duration)>,
+}
+
+impl Progress {
+    /// Starts with the service and its tasks as they were before the deployment.
+    pub fn new(service: Option<&Service>, tasks: &[&Task], is_changed: bool, timeout: Duration) -> Self {
+        // An unchanged job continues the run of an interrupted deployment, so its failures count.
+        let is_resumed = !is_changed && service.is_some_and(|service| is_job(&service.spec));
+        let ended = tasks.iter().filter(|task| has_ended(task) && !is_resumed);
+        Self {
+            timeout,
+            is_changed,
+            was_rollback: !is_changed && service.is_some_and(|service| service.update_status.is_rollback()),
+            history: ended.map(|task| task.id.clone()).collect(),
+            failed: BTreeMap::new(),
+            running_since: None,
+            best: None,
+        }
+    }
+
+    /// Returns the service's phase, and a text for the user. `now` is the time since any fixed start.
+    pub fn observe(
+        &mut self,
+        service: &Service,
+        tasks: &[&Task],
+        now: Duration,
+    ) -> Result<(Phase, String), Failure> {
+        let spec = &service.spec;
+        if spec.labels.contains_key(SCHEDULE_LABEL) {
+            return Ok((Phase::Done, "scheduled".to_string()));
+        }
+        let is_current = |task: &&Task| match is_job(spec) {
+            true => task.job_iteration == service.job_status.job_iteration,
+            false => task.is_up_to_date,
+        };
+        let current: Vec<&Task> = tasks.iter().copied().filter(is_current).collect();
+        self.check_failures(service, tasks, &current)?;
+        let Counts {
+            desired,
+            started,
+            running,
+            ready,
+        } = Counts::new(service, tasks, &current);
+        // The leader may not have created the tasks of a global service yet.
+        let is_unplanned = desired == 0 && is_global(spec);
+        let needs_monitoring = is_unplanned || desired > 0 && self.needs_monitoring(service, &current);
+        let phase = match self.is_settled(service, ready >= desired, needs_monitoring, now) {
+            true => Phase::Done,
+            false if is_unplanned || started < desired => Phase::Pending,
+            false if running < desired => Phase::Started,
+            false => Phase::Running,
+        };
+        let waiting = current
+            .iter()
+            .find(|task| is_wanted(task) && !has_ended(task) && task.status.state != "running");
+        let text = self.describe(spec, phase, [ready, desired], waiting.copied());
+        let (_, since) = match self.best {
+            Some(best) if best.0 >= ready => best,
+            _ => *self.best.insert((ready, now)),
+        };
+        if phase != Phase::Done && now.saturating_sub(since) >= self.timeout {
+            let reason = format!("no progress for {} s (--timeout): {text}", self.timeout.as_secs());
+            return Err(self.failure(reason, waiting.or(current.last()).copied()));
+        }
+        Ok((phase, text))
+    }
+
+    fn needs_monitoring(&self, service: &Service, current: &[&Task]) -> bool {
+        let is_monitored = self.is_changed && service.update_status.state == "completed";
+        let is_doubtful = self.is_changed || current.iter().any(|task| has_failed(&service.spec, task));
+        is_doubtful && !is_monitored && !is_job(&service.spec)
+    }
+
+    fn is_settled(
+        &mut self,
+        service: &Service,
+        is_ready: bool,
+        needs_monitoring: bool,
+        now: Duration,
+    ) -> bool {
+        if !is_ready {
+            self.running_since = None;
+            return false;
+        }
+        let since = *self.running_since.get_or_insert(now);
+        let is_updating = matches!(
+            service.update_status.state.as_str(),
+            "updating" | "rollback_started"
+        );
+        !is_updating && (!needs_monitoring || now.saturating_sub(since) >= MONITOR_PERIOD)
+    }
+
+    fn check_failures(
+        &mut self,
+        service: &Service,
+        tasks: &[&Task],
+        current: &[&Task],
+    ) -> Result<(), Failure> {
+        let status = &service.update_status;
+        let is_stopped = status.is_paused() || status.is_rollback() && !self.was_rollback;
+        // After a rollback, the failed tasks are no longer current.
+        for task in if is_stopped { tasks } else { current } {
+            if has_failed(&service.spec, task) && !self.history.contains(&task.id) {
+                self.failed.insert(task.id.clone(), Task::clone(task));
+            }
+        }
+        if is_stopped {
+            let mut named = tasks.iter().filter(|task| status.message.contains(&task.id));
+            let reason = match status.state.as_str() {
+                "rollback_completed" => "the update failed, and was rolled back",
+                _ => &status.message,
+            };
+            return Err(self.failure(reason.to_string(), named.next().copied()));
+        }
+        let limit = match &service.spec.task.restart {
+            Some(policy) if policy.condition() == RestartCondition::None => 1,
+            Some(policy) if policy.max_attempts != 0 => (policy.max_attempts as usize).saturating_add(1),
+            _ => MAX_FAILURES,
+        };
+        for task in self.failed.values() {
+            let in_slot = self
+                .failed
+                .values()
+                .filter(|other| slot(&service.spec, other) == slot(&service.spec, task));
+            let rejections = in_slot
+                .clone()
+                .filter(|task| task.status.state == "rejected")
+                .count();
+            let reason = match in_slot.count() {
+                1 if limit == 1 => "a task failed".to_string(),
+                count if count >= limit || rejections >= MAX_REJECTIONS => {
+                    format!("a task failed {count} times")
+                }
+                _ => continue,
+            };
+            return Err(self.failure(reason, None));
+        }
+        Ok(())
+    }
+
+    fn last_failed(&self) -> Option<&Task> {
+        self.failed.values().max_by_key(|task| task.version.index)
+    }
+
+    fn failure(&self, reason: String, fallback: Option<&Task>) -> Failure {
+        let task = self.last_failed().or(fallback).cloned().map(Box::new);
+        Failure { reason, task }
+    }
+
+    fn describe(
+        &self,
+        spec: &ServiceSpec,
+        phase: Phase,
+        [ready, desired]: [usize; 2],
+        waiting: Option<&Task>,
+    ) -> String {
+        let verb = if is_job(spec) { "completed" } else { "running" };
+        let detail = match (waiting.map(|task| &task.status), self.last_failed()) {
+            _ if phase == Phase::Done => ", done".to_string(),
+            (Some(status), _) if !status.err.is_empty() => format!(", {}: {}", status.state, status.err),
+            (_, Some(task)) if ready < desired => {
+                format!(", {} failed: {}", self.failed.len(), task_error(task))
+            }
+            // Preparing includes the pull of the image, and starting the health check.
+            (Some(status), _) if matches!(status.state.as_str(), "preparing" | "starting") => {
+                format!(", {}", status.state)
+            }
+            _ => String::new(),
+        };
+        format!("{ready}/{desired} {verb}{detail}")
+    }
+}
+
+/// Says why a task has ended or waits.
+pub fn task_error(task: &Task) -> &str {
+    match (task.status.err.as_str(), task.status.state.as_str()) {
+        ("", "complete") => "exited with 0. If it should run only once, set deploy.mode to replicated-job",
+        ("", state) => state,
+        (error, _) => error,
+    }
+}
+
+fn is_global(spec: &ServiceSpec) -> bool {
+    matches!(
+        spec.mode,
+        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
+    )
+}
+
+/// The tasks of a global service have no slot, but one node each.
+fn slot<'a>(spec: &ServiceSpec, task: &'a Task) -> (u64, &'a str) {
+    (task.slot, if is_global(spec) { &task.node_id } else { "" })
+}
+
+/// The numbers of slots that a service needs, and of those whose current task has come so far.
+struct Counts {
+    desired: usize,
+    started: usize,
+    running: usize,
+    /// The slots that run, or in a job those that have completed.
+    ready: usize,
+}
+
+impl Counts {
+    fn new(service: &Service, tasks: &[&Task], current: &[&Task]) -> Self {
+        let spec = &service.spec;
+        let count = |tasks: &[&Task], states: &[&str]| {
+            let counted = tasks.iter().filter(|task| match task.status.state.as_str() {
+                "complete" if !has_failed(spec, task) => true,
+                state => is_wanted(task) && states.contains(&state),
+            });
+            counted
+                .map(|task| slot(spec, task))
+                .collect::<BTreeSet<_>>()
+                .len()
+        };
+        let nodes = |tasks: &[&Task]| {
+            let wanted = tasks.iter().filter(|task| is_wanted(task));
+            wanted.map(|task| &task.node_id).collect::<BTreeSet<_>>().len()
+        };
+        let running = count(current, &["running"]);
+        Self {
+            desired: match &spec.mode {
+                Some(ServiceMode::ReplicatedJob(job)) => job.total_completions as usize,
+                Some(ServiceMode::Global(_)) => nodes(tasks),
+                Some(ServiceMode::GlobalJob(_)) => nodes(current),
+                _ => service.service_status.desired_tasks as usize,
+            },
+            started: count(current, &["starting", "running"]),
+            running,
+            ready: if is_job(spec) {
+                count(current, &[])
+            } else {
+                running
+            },
+        }
+    }
+}
+
+fn is_wanted(task: &Task) -> bool {
+    matches!(task.desired_state.as_str(), "ready" | "running" | "complete")
+}
+
+fn has_ended(task: &Task) -> bool {
+    matches!(
+        task.status.state.as_str(),
+        "complete" | "failed" | "rejected" | "shutdown"
+    )
+}
+
+/// A task that exits with 0 has failed if the service restarts it.
+fn has_failed(spec: &ServiceSpec, task: &Task) -> bool {
+    let policy = spec.task.restart.as_ref();
+    let must_run = !is_job(spec) && policy.is_none_or(|policy| policy.condition() == RestartCondition::Any);
+    match task.status.state.as_str() {
+        "failed" | "rejected" => true,
+        state => state == "complete" && must_run,
+    }
+}

@@ -1,0 +1,90 @@
+//! The result of a translation: the objects that the stack should have, and what the user must know.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use serde::Serialize;
+use skep_model::{IpamConfig, Labels, PayloadKind, PayloadSpec, ServiceSpec};
+
+use super::project::Condition;
+
+/// The label by which `docker stack` finds the objects of a stack.
+pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
+/// The label with a service's image as the file names it.
+pub const IMAGE_LABEL: &str = "com.docker.stack.image";
+/// The label by which Compose finds the objects of a project.
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+
+#[derive(Default)]
+pub struct Stack {
+    pub name: String,
+    /// Each service comes after its dependencies.
+    pub services: Vec<StackService>,
+    /// The networks that do not exist yet.
+    pub new_networks: Vec<NetworkRequest>,
+    /// The secrets and configs whose content the project has.
+    pub payloads: BTreeMap<(PayloadKind, String), PayloadSpec>,
+}
+
+pub struct StackService {
+    /// Refers to networks, secrets and configs by name only.
+    pub spec: ServiceSpec,
+    /// The dependencies, by their names in the swarm.
+    pub depends_on: Vec<(String, Condition)>,
+    /// Whether `pull_policy` keeps the digest for as long as the image's name stays the same.
+    pub is_pulled_once: bool,
+    /// The constraint that starts the service on the node with its existing volumes. The constraint is only
+    /// needed until the swarm has recorded those volumes.
+    pub volume_pin: Option<String>,
+}
+
+/// The body of `POST /networks/create`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct NetworkRequest {
+    pub name: String,
+    pub driver: String,
+    pub labels: Labels,
+    pub options: Labels,
+    pub internal: bool,
+    pub attachable: bool,
+    #[serde(rename = "EnableIPv6")]
+    pub ipv6: bool,
+    #[serde(rename = "IPAM", skip_serializing_if = "Option::is_none")]
+    pub ipam: Option<IpamRequest>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct IpamRequest {
+    pub driver: String,
+    pub config: Vec<IpamConfig>,
+}
+
+/// Collects all errors and warnings, so that the user can fix a project in one go.
+#[derive(Default)]
+pub struct Report {
+    pub errors: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl Report {
+    pub fn error(&mut self, text: String) {
+        if !self.errors.contains(&text) {
+            self.errors.push(text);
+        }
+    }
+
+    pub fn warn(&mut self, text: String) {
+        if !self.warnings.contains(&text) {
+            self.warnings.push(text);
+        }
+    }
+
+    /// Fails with all errors, if there are any.
+    pub fn check(&self) -> anyhow::Result<()> {
+        let errors = self.errors.join("\n  ");
+        ensure!(errors.is_empty(), "nothing was deployed:\n  {errors}");
+        Ok(())
+    }
+}

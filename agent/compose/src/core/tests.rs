@@ -1,0 +1,314 @@
+//! Tests the translation, the plan and the progress. The projects are in the form that Compose prints.
+//! `tests/tests/swarm/compose.rs` has the tests with the real Compose.
+
+mod progress;
+
+use serde_json::{Value, json};
+use skep_api::UnrecordedVolume;
+use skep_model::{PayloadKind, ServiceSpec};
+
+use super::plan::{Action, Step};
+use super::stack::{PROJECT_LABEL, Report, Stack};
+use super::swarm::{Service, Swarm};
+use super::translate::{Client, FileInfo, translate};
+use super::{diff, image, project, unsupported};
+
+/// A host on which `/project` has the project, with the file `app.conf` and the directory `src`.
+struct Host {
+    is_remote: bool,
+}
+
+impl Client for Host {
+    fn is_remote(&self) -> bool {
+        self.is_remote
+    }
+
+    fn is_relative(&self, _service: &str, target: &str) -> bool {
+        target != "/absolute"
+    }
+
+    fn inspect(&self, path: &str) -> FileInfo {
+        match path {
+            "/project/app.conf" => FileInfo::File {
+                size: 4,
+                is_executable: false,
+            },
+            "/project/src" | "/etc" => FileInfo::Other,
+            _ => FileInfo::Missing,
+        }
+    }
+
+    fn read(&self, _path: &str) -> anyhow::Result<Vec<u8>> {
+        Ok(b"text".to_vec())
+    }
+
+    fn variable(&self, name: &str) -> anyhow::Result<String> {
+        anyhow::bail!("the variable {name} is not set")
+    }
+}
+
+fn swarm() -> Swarm {
+    Swarm {
+        node: "node1".to_string(),
+        ..Swarm::default()
+    }
+}
+
+fn run(services: &Value, swarm: &Swarm, is_remote: bool) -> (Stack, Report) {
+    let config = json!({
+        "name": "shop",
+        "services": services,
+        "networks": {"default": {"name": "shop_default", "driver": "bridge", "internal": true}},
+        "volumes": {"data": {"name": "shop_data"}},
+    });
+    let mut report = Report::default();
+    let project = unsupported::read(&project::unescape(&config.to_string()).unwrap(), &mut report).unwrap();
+    let stack = translate(&project, &Host { is_remote }, swarm, &mut report);
+    (stack, report)
+}
+
+fn spec(web: Value) -> ServiceSpec {
+    let (mut stack, report) = run(&json!({"web": web}), &swarm(), false);
+    report.check().unwrap();
+    stack.services.remove(0).spec
+}
+
+fn errors(web: Value, swarm: &Swarm, is_remote: bool) -> String {
+    run(&json!({"web": web}), swarm, is_remote).1.errors.join("\n")
+}
+
+fn constraints(spec: &ServiceSpec) -> &[String] {
+    &spec.task.placement.as_ref().unwrap().constraints
+}
+
+fn bind(source: &str, target: &str, read_only: bool) -> Value {
+    json!({"volumes": [{"type": "bind", "source": source, "target": target, "read_only": read_only, "bind": {}}]})
+}
+
+fn deployed(spec: ServiceSpec) -> Service {
+    Service {
+        spec,
+        ..Service::default()
+    }
+}
+
+#[test]
+fn dollars_are_unescaped_once() {
+    let spec = spec(json!({"environment": {"HASH": "$$2y$$10$$a", "PID": "$$$$"}}));
+    assert_eq!(spec.task.container.env, ["HASH=$2y$10$a", "PID=$$"]);
+}
+
+#[test]
+fn keys_for_one_host_are_translated() {
+    let spec = json!(spec(json!({
+        "build": {}, "container_name": "front", "networks": {"default": null}, "restart": "on-failure:3",
+        "mem_limit": "104857600", "cpus": 0.1, "scale": 2, "shm_size": "4096", "tmpfs": ["/run:size=1k,mode=700"],
+        "entrypoint": [], "command": ["serve"], "gpus": [{"count": -1}],
+        "devices": [{"source": "/dev/a", "target": "/dev/b", "permissions": "r"}],
+        "labels": {"traefik.enable": "true", "skep.drain": "1s", "skep.docker-socket": "engine"},
+    })));
+    let task = &spec["TaskTemplate"];
+    let container = &task["ContainerSpec"];
+    assert_eq!(container["Image"], "shop-web:latest");
+    assert_eq!(container["Command"], json!(["serve"]));
+    assert_eq!(
+        container["Mounts"][0]["TmpfsOptions"],
+        json!({"SizeBytes": 1024, "Mode": 0o700})
+    );
+    assert_eq!(container["Mounts"][1]["Target"], "/dev/shm");
+    assert_eq!(task["Networks"][0]["Aliases"], json!(["web", "front"]));
+    assert_eq!(
+        task["RestartPolicy"],
+        json!({"Condition": "on-failure", "MaxAttempts": 3})
+    );
+    assert_eq!(
+        task["Resources"]["Limits"],
+        json!({"NanoCPUs": 100_000_000, "MemoryBytes": 104_857_600})
+    );
+    assert_eq!(spec["Mode"]["Replicated"]["Replicas"], 2);
+    let labels = json!({
+        "com.docker.stack.namespace": "shop", "traefik.enable": "true", "skep.docker-socket": "engine",
+        "skep.devices": "/dev/a:/dev/b:r,nvidia.com/gpu=all",
+    });
+    assert_eq!(container["Labels"], labels);
+    let labels = json!({
+        "com.docker.stack.namespace": "shop", "com.docker.stack.image": "shop-web", "traefik.enable": "true",
+        "skep.drain": "1s", "skep.image.local": "true",
+    });
+    assert_eq!(spec["Labels"], labels);
+}
+
+#[test]
+fn unknown_keys_are_refused_at_any_depth() {
+    let web = json!({"x-note": 1, "expose": ["80"], "pid": "host", "networks": {"default": {"ipv4_address": "10.0.0.2"}}});
+    let errors = errors(web, &swarm(), false);
+    let keys: Vec<&str> = errors
+        .lines()
+        .map(|line| line.split(':').next().unwrap())
+        .collect();
+    assert_eq!(
+        keys,
+        ["services.web.networks.default.ipv4_address", "services.web.pid"]
+    );
+}
+
+#[test]
+fn a_port_on_one_address_is_refused() {
+    let port = |address| json!({"ports": [{"host_ip": address, "published": "81-82", "target": 80}]});
+    for address in ["127.0.0.1", "::1", "192.0.2.1"] {
+        assert!(
+            errors(port(address), &swarm(), false).contains("would be open"),
+            "{address}"
+        );
+    }
+    assert_eq!(spec(port("0.0.0.0")).endpoint.unwrap().ports.len(), 2);
+}
+
+#[test]
+fn a_tcp_router_gets_its_ports_line() {
+    let web = json!({"labels": {"traefik.tcp.services.db.loadbalancer.server.port": "5432"}});
+    let (_, report) = run(&json!({"web": web}), &swarm(), false);
+    assert!(report.warnings[0].ends_with(r#"ports: ["5432:5432/tcp"]"#));
+}
+
+#[test]
+fn a_network_cannot_become_internal_silently() {
+    let mut swarm = swarm();
+    swarm.networks = serde_json::from_value(json!([{"Name": "shop_default", "Scope": "swarm"}])).unwrap();
+    let web = json!({"networks": {"default": null}});
+    assert!(errors(web.clone(), &swarm, false).contains("its internal cannot change"));
+    swarm.networks[0].internal = true;
+    assert_eq!(errors(web, &swarm, false), "");
+}
+
+#[test]
+fn dependencies_come_first_and_a_migration_is_a_job() {
+    let after = |key: &str, condition| json!({"depends_on": {key: {"condition": condition}}});
+    let mut services = json!({
+        "app": after("migrate", "service_completed_successfully"),
+        "migrate": after("store", "service_healthy"),
+        "store": {},
+    });
+    let (stack, _) = run(&services, &swarm(), false);
+    let names: Vec<&str> = stack
+        .services
+        .iter()
+        .map(|service| service.spec.name.as_str())
+        .collect();
+    assert_eq!(names, ["shop_store", "shop_migrate", "shop_app"]);
+    let job = json!(stack.services[1].spec);
+    assert_eq!(job["Mode"]["ReplicatedJob"]["TotalCompletions"], 1);
+    assert_eq!(job["TaskTemplate"]["RestartPolicy"]["Condition"], "none");
+    services["store"] = after("app", "service_started");
+    assert!(run(&services, &swarm(), false).1.errors[0].contains("cycle"));
+}
+
+#[test]
+fn files_of_this_host_pin_the_service() {
+    let pinned = spec(bind("/project/src", "/src", false));
+    assert_eq!(constraints(&pinned), ["node.hostname==node1"]);
+    assert!(constraints(&spec(bind("/etc", "/absolute", false))).is_empty());
+    let created = spec(bind("/srv/new", "/absolute", false));
+    assert!(created.task.container.mounts[0].bind.create_mountpoint && !constraints(&created).is_empty());
+    let other = Swarm {
+        node: "node2".to_string(),
+        services: vec![deployed(pinned)],
+        ..Swarm::default()
+    };
+    assert!(errors(bind("/project/src", "/src", false), &other, false).contains("files on node1"));
+}
+
+#[test]
+fn over_ssh_only_read_only_files_are_sent() {
+    let (stack, report) = run(
+        &json!({"web": bind("/project/app.conf", "/etc/app.conf", true)}),
+        &swarm(),
+        true,
+    );
+    report.check().unwrap();
+    let container = &stack.services[0].spec.task.container;
+    assert!(container.mounts.is_empty() && constraints(&stack.services[0].spec).is_empty());
+    let config = &stack.payloads[&(PayloadKind::Config, container.configs[0].name.clone())];
+    assert_eq!(config.data, "text");
+    assert!(errors(bind("/project/app.conf", "/a", false), &swarm(), true).contains("Add :ro"));
+    assert!(errors(bind("/project/src", "/a", true), &swarm(), true).contains("directories"));
+}
+
+#[test]
+fn a_service_starts_with_the_volume_of_its_compose_project() {
+    let web = json!({"volumes": [{"type": "volume", "source": "data", "target": "/data"}]});
+    let with_volumes = |nodes: &[&str], is_in_use| {
+        let mut swarm = swarm();
+        swarm
+            .volumes
+            .volumes
+            .extend(nodes.iter().map(|node| UnrecordedVolume {
+                name: "shop_data".to_string(),
+                node: node.to_string(),
+                labels: [(PROJECT_LABEL.to_string(), "shop".to_string())].into(),
+                is_in_use,
+            }));
+        let (mut stack, report) = run(&json!({"web": web}), &swarm, false);
+        report.check().map(|()| stack.services.remove(0).volume_pin)
+    };
+    assert_eq!(with_volumes(&[], false).unwrap(), None);
+    assert_eq!(
+        with_volumes(&["node3"], false).unwrap().unwrap(),
+        "node.hostname==node3"
+    );
+    assert_eq!(
+        with_volumes(&["node3", "node1"], false).unwrap().unwrap(),
+        "node.hostname==node1"
+    );
+    assert!(with_volumes(&["node2", "node3"], false).is_err());
+    assert!(with_volumes(&["node3"], true).is_err());
+}
+
+#[test]
+fn changes_show_no_passwords() {
+    let old = spec(json!({"image": "web:1", "environment": {"A": "same", "KEY": "hunter1"}}));
+    let new = spec(
+        json!({"image": "web:2", "environment": {"A": "same", "KEY": "hunter2"}, "command": ["hunter2"], "scale": 3}),
+    );
+    assert_eq!(
+        diff::describe(&old, &new),
+        ["Args", "Env: KEY", "Image: web:1 -> web:2", "Replicas: 1 -> 3"]
+    );
+}
+
+#[test]
+fn an_unchanged_service_is_updated_only_if_it_is_stuck() {
+    let action = |web: Value, running_tasks, state: &str| {
+        let service = run(&json!({"web": web}), &swarm(), false).0.services.remove(0);
+        let mut existing = deployed(service.spec.clone());
+        existing.service_status.desired_tasks = 1;
+        existing.service_status.running_tasks = running_tasks;
+        existing.update_status.state = state.to_string();
+        Step::new(service, Some(&existing), Vec::new()).action
+    };
+    let job = json!({"deploy": {"mode": "replicated-job"}});
+    assert_eq!(action(json!({}), 0, "updating"), Action::Keep);
+    assert_eq!(action(job.clone(), 1, ""), Action::Keep);
+    assert_ne!(action(job, 0, ""), Action::Keep);
+    assert_ne!(action(json!({}), 1, "paused"), Action::Keep);
+    assert_ne!(action(json!({"restart": "no"}), 0, ""), Action::Keep);
+}
+
+#[test]
+fn a_digest_is_kept_only_for_the_same_tag() {
+    assert_eq!(image::normalize("docker.io/library/nginx"), "nginx:latest");
+    assert_eq!(
+        image::normalize("r.example:5000/web"),
+        "r.example:5000/web:latest"
+    );
+    let platforms =
+        json!([{"architecture": "amd64", "os": "linux"}, {"architecture": "unknown", "os": "unknown"}]);
+    let distribution = json!({"Descriptor": {"digest": "sha256:1"}, "Platforms": platforms});
+    let mut pinned = spec(json!({"image": "web:1"}));
+    let mut same = pinned.clone();
+    image::pin(&mut pinned, &serde_json::from_value(distribution).unwrap());
+    assert_eq!(pinned.task.container.image, "web:1@sha256:1");
+    assert_eq!(pinned.task.placement.as_ref().unwrap().platforms.len(), 1);
+    assert!(image::keep(&mut same, &pinned) && same == pinned);
+    assert!(!image::keep(&mut spec(json!({"image": "web:2"})), &pinned));
+}

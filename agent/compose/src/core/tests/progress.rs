@@ -1,0 +1,121 @@
+//! Tests when a service's deployment is done, and when it has failed.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{deployed, spec};
+use crate::core::progress::{Failure, Phase, Progress};
+use crate::core::swarm::{Service, Task, TaskStatus, Version};
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+fn service(web: Value) -> Service {
+    let mut service = deployed(spec(web));
+    service.service_status.desired_tasks = 1;
+    service
+}
+
+fn task(number: u64, state: &str) -> Task {
+    Task {
+        id: format!("task{number}"),
+        version: Version { index: number },
+        slot: 1,
+        desired_state: "running".to_string(),
+        status: TaskStatus {
+            state: state.to_string(),
+            err: String::new(),
+        },
+        is_up_to_date: true,
+        ..Task::default()
+    }
+}
+
+fn observe(progress: &mut Progress, service: &Service, task: &Task, seconds: u64) -> Result<Phase, Failure> {
+    let status = progress.observe(service, &[task], Duration::from_secs(seconds));
+    status.map(|(phase, _)| phase)
+}
+
+#[test]
+fn a_new_service_must_keep_running() {
+    let web = service(json!({}));
+    let mut progress = Progress::new(None, &[], true, TIMEOUT);
+    for (task, seconds, expected) in [
+        (task(1, "preparing"), 0, Phase::Pending),
+        (task(1, "starting"), 1, Phase::Started),
+        (task(1, "running"), 2, Phase::Running),
+        (task(1, "failed"), 3, Phase::Pending),
+        (task(2, "running"), 8, Phase::Running),
+        (task(2, "running"), 13, Phase::Done),
+    ] {
+        assert_eq!(observe(&mut progress, &web, &task, seconds).unwrap(), expected);
+    }
+}
+
+#[test]
+fn repeated_failures_end_the_deployment() {
+    for (web, state, limit) in [
+        (json!({}), "failed", 5),
+        (json!({}), "complete", 5),
+        (json!({}), "rejected", 2),
+        (json!({"restart": "no"}), "failed", 1),
+        (json!({"restart": "on-failure:2"}), "failed", 3),
+    ] {
+        let web = service(web);
+        let mut progress = Progress::new(Some(&web), &[&task(0, state)], true, TIMEOUT);
+        let failure =
+            (0..10).find_map(|number| observe(&mut progress, &web, &task(number, state), number).err());
+        assert_eq!(failure.unwrap().task.unwrap().version.index, limit, "{state}");
+    }
+}
+
+#[test]
+fn a_rollback_is_a_failure_unless_it_restored_the_projects_spec() {
+    let mut web = service(json!({}));
+    web.update_status.state = "rollback_completed".to_string();
+    let old = task(1, "running");
+    let new = Task {
+        is_up_to_date: false,
+        ..task(2, "failed")
+    };
+    let result = Progress::new(None, &[], true, TIMEOUT).observe(&web, &[&old, &new], Duration::ZERO);
+    assert_eq!(result.unwrap_err().task.unwrap().id, "task2");
+    let mut unchanged = Progress::new(Some(&web), &[], false, TIMEOUT);
+    assert_eq!(observe(&mut unchanged, &web, &old, 0).unwrap(), Phase::Done);
+}
+
+#[test]
+fn old_tasks_do_not_count_until_the_timeout() {
+    let web = service(json!({}));
+    let old = Task {
+        is_up_to_date: false,
+        ..task(1, "running")
+    };
+    let mut progress = Progress::new(Some(&web), &[&old], true, TIMEOUT);
+    assert_eq!(observe(&mut progress, &web, &old, 100).unwrap(), Phase::Pending);
+    assert_eq!(observe(&mut progress, &web, &old, 699).unwrap(), Phase::Pending);
+    assert!(
+        observe(&mut progress, &web, &old, 700)
+            .unwrap_err()
+            .reason
+            .contains("no progress")
+    );
+}
+
+#[test]
+fn only_the_current_run_completes_a_job() {
+    let mut job = service(json!({"deploy": {"mode": "replicated-job"}}));
+    job.job_status.job_iteration = Some(Version { index: 1 });
+    let mut progress = Progress::new(None, &[], true, TIMEOUT);
+    for (index, state, expected) in [
+        (0, "complete", Phase::Pending),
+        (1, "running", Phase::Running),
+        (1, "complete", Phase::Done),
+    ] {
+        let task = Task {
+            job_iteration: Some(Version { index }),
+            ..task(index, state)
+        };
+        assert_eq!(observe(&mut progress, &job, &task, 0).unwrap(), expected);
+    }
+}

@@ -1,0 +1,118 @@
+//! Translates a Compose project into the objects of a stack.
+//!
+//! A file that `docker stack deploy` accepts gives the same specs as there (docker/cli cli/compose/convert),
+//! so that switching between the commands replaces no task. The exceptions are the keys which that command
+//! ignores, and the translations in `docs/reference/compose.md`.
+
+mod container;
+mod context;
+mod dependencies;
+mod deploy;
+mod labels;
+mod mounts;
+mod networks;
+mod payloads;
+mod volumes;
+
+use skep_model::{Driver, EndpointSpec, ServiceSpec, TaskSpec};
+use skep_orchestrator::local_image;
+use skep_orchestrator::network::allow_list;
+
+use super::image;
+use super::project::{Project, Service};
+use super::stack::{IMAGE_LABEL, Report, Stack, StackService};
+use super::swarm::Swarm;
+use context::Context;
+pub use context::{Client, FileInfo};
+
+/// Translates the project. The result must not be deployed if `report` has errors.
+pub fn translate(project: &Project, client: &dyn Client, swarm: &Swarm, report: &mut Report) -> Stack {
+    let mut stack = Stack {
+        name: project.name.clone(),
+        ..Stack::default()
+    };
+    for (key, service) in dependencies::sorted(project, report) {
+        let existing = swarm.service(&format!("{}_{key}", project.name));
+        let translated = translate_service(&mut Context {
+            project,
+            client,
+            swarm,
+            key,
+            service,
+            existing: existing.map(|service| &service.spec),
+            stack: &mut stack,
+            report,
+        });
+        stack.services.push(translated);
+    }
+    stack
+}
+
+fn translate_service(cx: &mut Context) -> StackService {
+    let service = cx.service;
+    let image = image_name(cx.project, cx.key, service);
+    let task = TaskSpec {
+        container: container::translate(cx, image::normalize(&image)),
+        resources: Some(deploy::resources(service)),
+        restart: deploy::restart(cx),
+        placement: Some(deploy::placement(cx)),
+        networks: networks::attachments(cx),
+        log_driver: service.logging.as_ref().map(|logging| Driver {
+            name: logging.driver.clone(),
+            options: logging.options.clone(),
+        }),
+        force_update: cx.existing.map_or(0, |spec| spec.task.force_update),
+        runtime: "container".to_string(),
+    };
+    let mut spec = ServiceSpec {
+        name: cx.scoped(cx.key),
+        labels: cx.with_namespace(&service.deploy.labels),
+        task: task.into(),
+        mode: Some(deploy::mode(cx)),
+        update: deploy::update(cx, "deploy.update_config", service.deploy.update_config.as_ref()),
+        rollback: deploy::update(
+            cx,
+            "deploy.rollback_config",
+            service.deploy.rollback_config.as_ref(),
+        ),
+        networks: Vec::new(),
+        endpoint: Some(EndpointSpec {
+            mode: cx.parse::<skep_model::EndpointMode>("deploy.endpoint_mode", &service.deploy.endpoint_mode),
+            ports: networks::ports(cx),
+        }),
+    };
+    if service.pull_policy == "never" || is_built(cx.project, &spec.task.container.image) {
+        spec.labels
+            .insert(local_image::LABEL.to_string(), "true".to_string());
+    }
+    spec.labels.insert(IMAGE_LABEL.to_string(), image);
+    labels::lift(cx, &mut spec);
+    if let Some(existing) = cx.existing {
+        allow_list::carry_over(&existing.labels, &mut spec.labels);
+    }
+    payloads::attach(cx, &mut spec.task.container);
+    mounts::attach(cx, &mut spec);
+    let volume_pin = volumes::pin(cx, &mut spec);
+    StackService {
+        spec,
+        depends_on: dependencies::of_service(cx),
+        is_pulled_once: matches!(service.pull_policy.as_str(), "missing" | "if_not_present"),
+        volume_pin,
+    }
+}
+
+fn image_name(project: &Project, key: &str, service: &Service) -> String {
+    match service.image.as_str() {
+        "" => format!("{}-{key}", project.name),
+        image => image.to_string(),
+    }
+}
+
+/// Whether any service of the project builds this image. A migration often uses the image of the application.
+fn is_built(project: &Project, name: &str) -> bool {
+    let mut built = project
+        .services
+        .iter()
+        .filter(|(_, service)| service.build.is_some());
+    built.any(|(key, service)| image::normalize(&image_name(project, key, service)) == name)
+}

@@ -1,0 +1,58 @@
+//! Translates `depends_on`. Dependencies order only a deployment. The swarm replaces a dead task at once.
+
+use skep_orchestrator::cron::SCHEDULE_LABEL;
+
+use super::context::Context;
+use crate::core::project::{Condition, Project, Service};
+use crate::core::stack::Report;
+
+/// Returns the services so that each comes after its dependencies. Reports a cycle.
+pub fn sorted<'a>(project: &'a Project, report: &mut Report) -> Vec<(&'a String, &'a Service)> {
+    let mut sorted = Vec::new();
+    let mut rest: Vec<_> = project.services.iter().collect();
+    while !rest.is_empty() {
+        let is_free = |service: &Service| !rest.iter().any(|(key, _)| service.depends_on.contains_key(*key));
+        let Some(index) = rest.iter().position(|(_, service)| is_free(service)) else {
+            let keys: Vec<&str> = rest.iter().map(|(key, _)| key.as_str()).collect();
+            report.error(format!("depends_on has a cycle among {}", keys.join(", ")));
+            break;
+        };
+        sorted.push(rest.remove(index));
+    }
+    sorted
+}
+
+/// Whether another service waits for this one to complete, which makes it a job.
+pub fn is_awaited(cx: &Context) -> bool {
+    let services = cx.project.services.values();
+    services
+        .filter_map(|service| service.depends_on.get(cx.key))
+        .any(|dependency| dependency.condition == Condition::Completed)
+}
+
+pub fn of_service(cx: &mut Context) -> Vec<(String, Condition)> {
+    let mut dependencies = Vec::new();
+    for (key, dependency) in &cx.service.depends_on {
+        // Compose refuses a missing dependency, unless it has `required: false`.
+        let Some(other) = cx.project.services.get(key) else {
+            continue;
+        };
+        let path = format!("depends_on.{key}");
+        let labels = [&other.labels, &other.deploy.labels];
+        if labels.iter().any(|labels| labels.contains_key(SCHEDULE_LABEL)) {
+            cx.error(
+                &path,
+                "a deployment cannot wait for a service that has a schedule",
+            );
+        }
+        // Compose sets `restart` for every link.
+        if dependency.restart && cx.service.links.is_empty() {
+            cx.warn(
+                &path,
+                "restart has no effect: the dependency keeps its address in an update",
+            );
+        }
+        dependencies.push((cx.scoped(key), dependency.condition));
+    }
+    dependencies
+}

@@ -1,0 +1,105 @@
+//! Translates secrets and configs, and a service's references to them.
+
+use anyhow::{Context as _, bail, ensure};
+use skep_model::{ContainerSpec, Driver, FileTarget, PayloadKind, PayloadReference, PayloadSpec};
+use skep_orchestrator::secret_config::check_spec;
+
+use super::context::Context;
+use crate::core::project::{FileReference, Payload};
+
+const DEFAULT_MODE: u32 = 0o444;
+
+pub fn attach(cx: &mut Context, container: &mut ContainerSpec) {
+    container.secrets = references(cx, PayloadKind::Secret);
+    container.configs = references(cx, PayloadKind::Config);
+}
+
+fn references(cx: &mut Context, kind: PayloadKind) -> Vec<PayloadReference> {
+    let (used, defined) = match kind {
+        PayloadKind::Secret => (&cx.service.secrets, &cx.project.secrets),
+        PayloadKind::Config => (&cx.service.configs, &cx.project.configs),
+    };
+    let mut references = Vec::new();
+    for reference in used {
+        let payload = defined.get(&reference.source).context("it is not defined");
+        match payload.and_then(|payload| require(cx, kind, payload).map(|()| payload)) {
+            Ok(payload) => references.push(PayloadReference {
+                name: payload.name.clone(),
+                file: Some(FileTarget {
+                    name: target(cx, kind, reference),
+                    uid: reference.uid.as_deref().unwrap_or("0").to_string(),
+                    gid: reference.gid.as_deref().unwrap_or("0").to_string(),
+                    mode: reference.mode.map_or(DEFAULT_MODE, |mode| mode.0),
+                }),
+                ..PayloadReference::default()
+            }),
+            Err(error) => {
+                let text = format!("{}s.{}: {error:#}", kind.as_str(), reference.source);
+                cx.report.error(text);
+            }
+        }
+    }
+    references.sort_by(|a, b| a.name.cmp(&b.name));
+    references
+}
+
+/// Returns the file's name as `docker stack deploy` would. Compose prints the default target of a secret as a
+/// full path, so only the existing service shows whether the file spells it out.
+fn target(cx: &Context, kind: PayloadKind, reference: &FileReference) -> String {
+    let FileReference { source, target, .. } = reference;
+    let existing = cx.existing.iter().flat_map(|spec| &spec.task.container.secrets);
+    let mut existing = existing.filter_map(|secret| secret.file.as_ref());
+    let is_default = kind == PayloadKind::Secret
+        && target.strip_prefix("/run/secrets/") == Some(source)
+        && !existing.any(|file| file.name == *target);
+    if is_default || target.is_empty() {
+        source
+    } else {
+        target
+    }
+    .clone()
+}
+
+/// Adds the secret or config to the stack, or checks that an external one exists.
+fn require(cx: &mut Context, kind: PayloadKind, payload: &Payload) -> anyhow::Result<()> {
+    let name = &payload.name;
+    if payload.external {
+        let exists = cx.swarm.payload(kind, name).is_some();
+        ensure!(exists, "run 'docker {} create {name} FILE' first", kind.as_str());
+        return Ok(());
+    }
+    // A file may be a pipe, which can be read only once.
+    if cx.stack.payloads.contains_key(&(kind, name.clone())) {
+        return Ok(());
+    }
+    let data = match (payload.file.as_str(), payload.environment.as_str()) {
+        ("", "") => payload.content.clone().into_bytes(),
+        ("", variable) => cx.client.variable(variable)?.into_bytes(),
+        (file, _) => cx.client.read(file)?,
+    };
+    let templating = Some(&payload.template_driver).filter(|driver| !driver.is_empty());
+    let spec = PayloadSpec {
+        name: name.clone(),
+        labels: cx.with_namespace(&payload.labels),
+        data: data.into(),
+        templating: templating.map(|driver| Driver {
+            name: driver.clone(),
+            ..Driver::default()
+        }),
+    };
+    add(cx, kind, spec)
+}
+
+pub fn add(cx: &mut Context, kind: PayloadKind, spec: PayloadSpec) -> anyhow::Result<()> {
+    if let Err(rejection) = check_spec(kind, &spec) {
+        bail!(rejection.message);
+    }
+    let existing = cx.swarm.payload(kind, &spec.name);
+    ensure!(
+        existing.is_none_or(|existing| existing.spec.templating == spec.templating),
+        "template_driver cannot change: rename the {}",
+        kind.as_str()
+    );
+    cx.stack.payloads.insert((kind, spec.name.clone()), spec);
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! Starts a service on the node where Compose or the user has created its volumes. On any other node, the
+//! service would get new, empty volumes. After the first start, the swarm keeps the service with its data.
+
+use std::collections::BTreeSet;
+
+use skep_api::UnrecordedVolume;
+use skep_model::{ServiceMode, ServiceSpec};
+use skep_orchestrator::placement_labels::is_local_volume;
+
+use super::context::{Context, pin_to, pinned_node};
+use crate::core::stack::{NAMESPACE_LABEL, PROJECT_LABEL};
+
+/// Adds a constraint for the node with the service's existing volumes, and returns it.
+pub fn pin(cx: &mut Context, spec: &mut ServiceSpec) -> Option<String> {
+    if matches!(
+        spec.mode,
+        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
+    ) {
+        return None;
+    }
+    let mounts = spec
+        .task
+        .container
+        .mounts
+        .iter()
+        .filter(|mount| is_local_volume(mount));
+    let names: Vec<&str> = mounts.map(|mount| mount.source.as_str()).collect();
+    let mut nodes: BTreeSet<&str> = names.iter().filter_map(|name| node_of(cx, name)).collect();
+    let node = nodes.pop_first()?;
+    if let Some(other) = nodes
+        .first()
+        .copied()
+        .or(pinned_node(spec))
+        .filter(|other| *other != node)
+    {
+        let text = format!("the service needs data on both {node} and {other}. Copy the data to one node");
+        cx.error("volumes", text);
+    }
+    pin_to(spec, node)
+}
+
+/// Returns the node with the data of a volume that the swarm does not know yet.
+fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
+    let swarm = cx.swarm;
+    let mut mounts = swarm
+        .services
+        .iter()
+        .flat_map(|service| &service.spec.task.container.mounts);
+    let is_deployed = mounts.any(|mount| mount.source == name);
+    let found = swarm.volumes.volumes.iter();
+    let found = found.filter(|volume| volume.name == name && !volume.labels.contains_key(NAMESPACE_LABEL));
+    let found: Vec<&UnrecordedVolume> = found.collect();
+    let is_composed = |volume: &UnrecordedVolume| volume.labels.contains_key(PROJECT_LABEL);
+    let is_placed = !cx.service.deploy.placement.constraints.is_empty()
+        || is_deployed && cx.existing.is_some_and(|spec| pinned_node(spec).is_none());
+    let volume = match found[..] {
+        [] if !is_deployed && !swarm.volumes.unreachable.is_empty() => {
+            let nodes = swarm.volumes.unreachable.join(", ");
+            cx.warn(
+                "volumes",
+                format!("cannot check whether {name} exists on {nodes}"),
+            );
+            return None;
+        }
+        // The service has its place already, and one of its tasks may have created the volume.
+        [only] if !is_composed(only) && is_placed => return None,
+        [only] => only,
+        // The user has prepared the volume on each node that may need it.
+        _ if !found.iter().any(|volume| is_composed(volume)) => return None,
+        _ => {
+            let here = found.iter().find(|volume| volume.node == swarm.node);
+            if here.is_none() {
+                let text = format!("several nodes have a volume {name}. Keep only one: see 'skep volume ls'");
+                cx.error("volumes", text);
+            }
+            *here?
+        }
+    };
+    let node = &volume.node;
+    if volume.is_in_use && is_composed(volume) && !is_deployed {
+        let text = format!("a container on {node} uses {name}. Run 'docker compose down' there, without -v");
+        cx.error("volumes", text);
+    }
+    if !is_deployed {
+        cx.warn(
+            "volumes",
+            format!("the service starts on {node}, which has the volume {name}"),
+        );
+    }
+    Some(node)
+}

@@ -1,0 +1,237 @@
+//! The steps of a deployment: translate and check the project, build its images, show the changes, and apply
+//! them. Nothing changes in the swarm before every check has passed.
+
+use std::collections::BTreeMap;
+
+use anyhow::Context;
+use skep_host::{say, say_error};
+use skep_model::{PayloadKind, ServiceSpec};
+use skep_orchestrator::{labels, local_image};
+
+use crate::core::image::{self, Distribution, ResolveImage};
+use crate::core::plan::Step;
+use crate::core::stack::{NAMESPACE_LABEL, Report, Stack, StackService};
+use crate::core::swarm::{Service, Swarm};
+use crate::core::translate::translate;
+use crate::core::unsupported;
+use crate::io::compose::Compose;
+use crate::io::files::Files;
+use crate::io::logins::Logins;
+use crate::io::manager;
+use crate::options::Options;
+use crate::rollout;
+
+/// For each service, the changes that its spec does not show.
+type Reasons = BTreeMap<String, Vec<String>>;
+
+/// Deploys the project, and waits until its services run and its jobs have completed.
+///
+/// # Errors
+/// The project cannot work in a swarm, a build or a request fails, or a service does not come up. The
+/// services that were deployed until then stay, and the command can be run again.
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    let compose = Compose::new(options);
+    let mut report = Report::default();
+    let project = unsupported::read(&compose.config()?, &mut report).context("read the project")?;
+    let swarm = manager::read_swarm(&project.name, !project.volumes.is_empty()).await?;
+    let mut stack = translate(&project, &Files::new(&compose, &project)?, &swarm, &mut report);
+    let removed = find_removed(&stack, &swarm, options.prune, &mut report);
+    let mut reasons = Reasons::new();
+    let mut changes: Vec<String> = stack
+        .new_networks
+        .iter()
+        .map(|network| format!("+ network {}", network.name))
+        .collect();
+    changes.extend(compare_payloads(&stack, &swarm, &mut reasons, &mut report).await?);
+    report.errors.extend(manager::check(&stack, &removed).await?);
+    report.check()?;
+    for warning in &report.warnings {
+        say_error!("warning: {warning}");
+    }
+
+    let built = project
+        .services
+        .iter()
+        .filter(|(_, service)| service.build.is_some() && !options.no_build);
+    let built = built.map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(", ");
+    if !built.is_empty() && !options.dry_run {
+        say_error!("Building {built} on {}", swarm.node);
+        compose.build()?;
+    }
+    let mut steps = plan(options, std::mem::take(&mut stack.services), &swarm, reasons).await?;
+    changes.extend(steps.iter().filter_map(Step::describe));
+    changes.extend(
+        removed
+            .iter()
+            .map(|service| format!("- service {}", service.spec.name)),
+    );
+    match changes.is_empty() {
+        true => say!("No changes to stack {}.", stack.name),
+        false => say!("Changes to stack {}:\n{}", stack.name, changes.join("\n")),
+    }
+    if options.dry_run {
+        if !built.is_empty() {
+            say!("A deployment first builds {built}. A changed image also updates its services.");
+        }
+        return Ok(());
+    }
+
+    for network in &stack.new_networks {
+        manager::create_network(network).await?;
+    }
+    store_payloads(&stack, &swarm, &mut steps).await?;
+    // As in `docker stack deploy`, removals come first. A renamed service needs the ports of the old one.
+    for service in removed {
+        manager::remove_service(service).await?;
+    }
+    rollout::run(&stack.name, &steps, options.timeout).await?;
+    say!("Stack {} is deployed.", stack.name);
+    Ok(())
+}
+
+/// Returns the services that `--prune` removes. Without that option, warns about them.
+fn find_removed<'a>(stack: &Stack, swarm: &'a Swarm, prune: bool, report: &mut Report) -> Vec<&'a Service> {
+    let is_gone = |old: &&Service| stack.services.iter().all(|new| new.spec.name != old.spec.name);
+    let gone = swarm.services.iter().filter(is_gone);
+    if prune {
+        return gone.collect();
+    }
+    for service in gone {
+        report.warn(format!(
+            "the project has no service {}: --prune removes it",
+            service.spec.name
+        ));
+    }
+    Vec::new()
+}
+
+/// Returns the changes to secrets and configs, and adds them to the reasons of the services that use them.
+async fn compare_payloads(
+    stack: &Stack,
+    swarm: &Swarm,
+    reasons: &mut Reasons,
+    report: &mut Report,
+) -> anyhow::Result<Vec<String>> {
+    let mut changes = Vec::new();
+    for ((kind, name), spec) in &stack.payloads {
+        let title = format!("{} {name}", kind.as_str());
+        let Some(existing) = swarm.payload(*kind, name) else {
+            changes.push(format!("+ {title}"));
+            continue;
+        };
+        let content = manager::put_content(*kind, spec, true).await?;
+        if content.changed && existing.spec.labels.get(NAMESPACE_LABEL) != Some(&stack.name) {
+            report.error(format!(
+                "{title} has other content, and is not this stack's: mark it as external, or rename it"
+            ));
+        }
+        if content.changed || existing.spec.labels != spec.labels {
+            changes.push(format!("~ {title}"));
+        }
+        for service in content.services {
+            reasons
+                .entry(service)
+                .or_default()
+                .push(format!("new content of {title}"));
+        }
+    }
+    Ok(changes)
+}
+
+/// Resolves the images, and compares each service with the swarm's.
+async fn plan(
+    options: &Options,
+    services: Vec<StackService>,
+    swarm: &Swarm,
+    mut reasons: Reasons,
+) -> anyhow::Result<Vec<Step>> {
+    let logins = match options.with_registry_auth {
+        true => Logins::read()?,
+        false => Logins::default(),
+    };
+    let mut resolved = BTreeMap::new();
+    let mut steps = Vec::new();
+    for mut service in services {
+        let existing = swarm.service(&service.spec.name);
+        let mut reasons = reasons.remove(&service.spec.name).unwrap_or_default();
+        if labels::flag(&service.spec.labels, local_image::LABEL) != Some(true) {
+            let container = &mut service.spec.task.container;
+            container.registry_auth = logins.header(&container.image)?;
+            // The API does not return the stored login, which may have expired.
+            reasons.extend(
+                container
+                    .registry_auth
+                    .as_ref()
+                    .map(|_| "the registry login is renewed".to_string()),
+            );
+            let when = match options.resolve_image {
+                ResolveImage::Always if service.is_pulled_once => ResolveImage::Changed,
+                when => when,
+            };
+            resolve_image(&mut service.spec, existing, when, &mut resolved).await;
+        } else if !options.dry_run {
+            manager::require_image(&service.spec.task.container.image).await?;
+        }
+        if let Some(existing) = existing
+            && manager::is_rebuilt(existing).await?
+        {
+            reasons.push(format!("new build of {}", existing.spec.task.container.image));
+        }
+        steps.push(Step::new(service, existing, reasons));
+    }
+    Ok(steps)
+}
+
+/// Pins the service's image to a digest. If the registry does not respond, the service keeps its digest.
+async fn resolve_image(
+    spec: &mut ServiceSpec,
+    existing: Option<&Service>,
+    when: ResolveImage,
+    resolved: &mut BTreeMap<String, Option<Distribution>>,
+) {
+    let mut kept = spec.clone();
+    let is_kept = existing.is_some_and(|existing| image::keep(&mut kept, &existing.spec));
+    let container = &spec.task.container;
+    let name = container.image.clone();
+    let is_resolved = when == ResolveImage::Always || when == ResolveImage::Changed && !is_kept;
+    if is_resolved && !resolved.contains_key(&name) {
+        say_error!("Resolving {name}");
+        let response = manager::distribution(&name, container.registry_auth.as_deref()).await;
+        let response = response.inspect_err(|error| say_error!("warning: cannot resolve {name}: {error:#}"));
+        resolved.insert(name.clone(), response.ok());
+    }
+    match resolved.get(&name) {
+        Some(Some(distribution)) if is_resolved => image::pin(spec, distribution),
+        _ => *spec = kept,
+    }
+}
+
+/// Stores the project's secrets and configs, and puts the ids of all of them into the specs.
+async fn store_payloads(stack: &Stack, swarm: &Swarm, steps: &mut [Step]) -> anyhow::Result<()> {
+    let mut ids = BTreeMap::new();
+    for (key @ (kind, name), spec) in &stack.payloads {
+        ids.insert(
+            key,
+            manager::put_payload(*kind, spec, swarm.payload(*kind, name)).await?,
+        );
+    }
+    for step in steps {
+        let container = &mut step.service.spec.task.container;
+        let secrets = container
+            .secrets
+            .iter_mut()
+            .map(|secret| (PayloadKind::Secret, secret));
+        let configs = container
+            .configs
+            .iter_mut()
+            .map(|config| (PayloadKind::Config, config));
+        for (kind, reference) in secrets.chain(configs) {
+            let external = swarm.payload(kind, &reference.name).map(|payload| &payload.id);
+            let id = ids.get(&(kind, reference.name.clone())).or(external);
+            reference.id = id
+                .with_context(|| format!("{} is missing", reference.name))?
+                .clone();
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,206 @@
+//! The requests to the manager. They are sent one at a time, so that they share one SSH connection.
+
+use std::collections::BTreeSet;
+
+use anyhow::Context;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
+use skep_api::{StackCheck, UnrecordedVolumes};
+use skep_client::{delete, escape, get, get_bytes, post, with_registry_auth};
+use skep_model::api::images::ImageStatus;
+use skep_model::api::secrets::{ContentRequest, ContentResponse};
+use skep_model::{PayloadKind, PayloadSpec, ServiceSpec};
+
+use crate::core::image::Distribution;
+use crate::core::stack::{NAMESPACE_LABEL, NetworkRequest, Stack};
+use crate::core::swarm::{Payload, Service, Swarm, Task};
+
+const LOG_LINES: usize = 10;
+/// The size of the header of a frame in a log. Its last four bytes are the frame's length.
+const FRAME_HEADER_SIZE: usize = 8;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Info {
+    name: String,
+}
+
+#[derive(Deserialize)]
+struct Created {
+    #[serde(rename = "ID")]
+    id: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Accepted {
+    warnings: Option<Vec<String>>,
+}
+
+/// Reads the swarm. `has_volumes` says whether every node must be asked for its volumes.
+pub async fn read_swarm(stack: &str, has_volumes: bool) -> anyhow::Result<Swarm> {
+    let mut swarm = Swarm {
+        services: services(stack).await?,
+        node: get::<Info>("/info").await?.name,
+        networks: get("/networks").await?,
+        secrets: get("/secrets").await?,
+        configs: get("/configs").await?,
+        volumes: match has_volumes {
+            true => unrecorded_volumes().await?,
+            false => UnrecordedVolumes::default(),
+        },
+    };
+    swarm.replace_ids();
+    Ok(swarm)
+}
+
+pub async fn unrecorded_volumes() -> anyhow::Result<UnrecordedVolumes> {
+    get("/skep/stack/volumes").await
+}
+
+fn stack_label(stack: &str) -> [String; 1] {
+    [format!("{NAMESPACE_LABEL}={stack}")]
+}
+
+pub async fn services(stack: &str) -> anyhow::Result<Vec<Service>> {
+    let filters = json!({"label": stack_label(stack)});
+    get(&format!(
+        "/services?status=true&filters={}",
+        escape(&filters.to_string())
+    ))
+    .await
+}
+
+pub async fn tasks(stack: &str) -> anyhow::Result<Vec<Task>> {
+    let path = |filters: serde_json::Value| format!("/tasks?filters={}", escape(&filters.to_string()));
+    let mut tasks: Vec<Task> = get(&path(json!({"label": stack_label(stack)}))).await?;
+    let current: Vec<Task> = get(&path(
+        json!({"label": stack_label(stack), "_up-to-date": ["true"]}),
+    ))
+    .await?;
+    let current: BTreeSet<String> = current.into_iter().map(|task| task.id).collect();
+    for task in &mut tasks {
+        task.is_up_to_date = current.contains(&task.id);
+    }
+    Ok(tasks)
+}
+
+/// Returns the errors that the swarm would give for the stack. Changes nothing.
+pub async fn check(stack: &Stack, removed: &[&Service]) -> anyhow::Result<Vec<String>> {
+    let request = StackCheck {
+        removed: removed.iter().map(|service| service.id.clone()).collect(),
+        networks: stack.new_networks.iter().collect(),
+        services: stack
+            .services
+            .iter()
+            .map(|service| service.spec.clone())
+            .collect(),
+    };
+    post("/skep/stack/check", &request).await
+}
+
+/// Asks the image's registry for its digest, through the manager's Engine.
+pub async fn distribution(image: &str, login: Option<&str>) -> anyhow::Result<Distribution> {
+    with_registry_auth(&format!("/distribution/{image}/json"), None::<&()>, login).await
+}
+
+/// Fails unless the manager's Engine has the image.
+pub async fn require_image(image: &str) -> anyhow::Result<()> {
+    let found = get::<IgnoredAny>(&format!("/images/{image}/json")).await;
+    found.map(drop).context("nothing was deployed")
+}
+
+/// Whether the service's tag now means another image on the manager.
+pub async fn is_rebuilt(service: &Service) -> anyhow::Result<bool> {
+    let status: ImageStatus = get(&format!("/skep/services/{}/image", service.id)).await?;
+    Ok(status.changed)
+}
+
+pub async fn create_network(network: &NetworkRequest) -> anyhow::Result<()> {
+    let created = post::<IgnoredAny>("/networks/create", network).await;
+    created
+        .map(drop)
+        .with_context(|| format!("create network {}", network.name))
+}
+
+/// Compares the content of an existing secret or config. Unless `dry_run` is set, stores the content as a new
+/// version, which each service adopts in its next update.
+pub async fn put_content(
+    kind: PayloadKind,
+    spec: &PayloadSpec,
+    dry_run: bool,
+) -> anyhow::Result<ContentResponse> {
+    let request = ContentRequest {
+        data: spec.data.clone(),
+        dry_run,
+        ..ContentRequest::default()
+    };
+    let response = post(&format!("/skep/{}s/{}", kind.as_str(), spec.name), &request).await;
+    response.with_context(|| format!("update {} {}", kind.as_str(), spec.name))
+}
+
+/// Creates or updates a secret or config, and returns its id.
+pub async fn put_payload(
+    kind: PayloadKind,
+    spec: &PayloadSpec,
+    existing: Option<&Payload>,
+) -> anyhow::Result<String> {
+    let path = format!("/{}s", kind.as_str());
+    let context = || format!("store {} {}", kind.as_str(), spec.name);
+    let Some(existing) = existing else {
+        let created: Created = post(&format!("{path}/create"), spec)
+            .await
+            .with_context(context)?;
+        return Ok(created.id);
+    };
+    if existing.spec.labels != spec.labels {
+        let path = format!("{path}/{}/update?version={}", existing.id, existing.version.index);
+        let mut labelled = spec.clone();
+        labelled.data.clear();
+        post::<IgnoredAny>(&path, &labelled).await.with_context(context)?;
+    }
+    put_content(kind, spec, false).await?;
+    Ok(existing.id.clone())
+}
+
+/// Creates the service, or updates the service with this id and version. Returns the manager's warnings.
+pub async fn put_service(
+    spec: &ServiceSpec,
+    existing: Option<(&str, u64)>,
+    login: Option<&str>,
+) -> anyhow::Result<Vec<String>> {
+    let path = match existing {
+        Some((id, version)) => format!("/services/{id}/update?version={version}"),
+        None => "/services/create".to_string(),
+    };
+    let accepted: Accepted = with_registry_auth(&path, Some(spec), login).await?;
+    Ok(accepted.warnings.unwrap_or_default())
+}
+
+pub async fn remove_service(service: &Service) -> anyhow::Result<()> {
+    let removed = delete::<IgnoredAny>(&format!("/services/{}", service.id)).await;
+    removed
+        .map(drop)
+        .with_context(|| format!("remove service {}", service.spec.name))
+}
+
+/// Returns the last lines of a task's log. The log of a task with a terminal has no frames.
+pub async fn log_tail(task: &Task, has_tty: bool) -> anyhow::Result<String> {
+    let log = get_bytes(&format!(
+        "/tasks/{}/logs?stdout=1&stderr=1&tail={LOG_LINES}",
+        task.id
+    ))
+    .await?;
+    let mut text = Vec::new();
+    let mut rest = &log[..];
+    while !has_tty
+        && let Some(([_, _, _, _, length @ ..], body)) = rest.split_first_chunk::<FRAME_HEADER_SIZE>()
+    {
+        let (line, next) = body.split_at(body.len().min(u32::from_be_bytes(*length) as usize));
+        text.extend(line);
+        rest = next;
+    }
+    text.extend(rest);
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}

@@ -1,0 +1,14 @@
+//! `skep stack deploy`: deploys a Compose project as a stack.
+//!
+//! This crate has no parser for Compose files. `docker compose config` resolves variables, includes, profiles
+//! and overrides, and `core/translate.rs` turns its output into specs. `deploy.rs` has the steps of a
+//! deployment, and `rollout.rs` updates the services in the order of their dependencies.
+
+mod core;
+mod deploy;
+mod io;
+mod options;
+mod rollout;
+
+pub use deploy::run;
+pub use options::Options;

@@ -1,0 +1,173 @@
+//! Creates and updates each service as soon as its dependencies allow it, and shows the progress of all.
+//!
+//! Progress goes to standard error, because a closed standard output ends the program with the exit code 0.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use skep_host::say_error;
+use skep_model::ServiceSpec;
+use skep_orchestrator::state::is_job;
+use skep_orchestrator::{labels, local_image};
+use tokio::time::{Instant, sleep};
+
+use crate::core::plan::{Action, Step};
+use crate::core::progress::{Failure, Phase, Progress, task_error};
+use crate::core::swarm::{Service, Task};
+use crate::io::manager;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// A service whose step has been sent.
+struct Tracked {
+    progress: Progress,
+    phase: Phase,
+    /// The last text that was printed.
+    text: String,
+}
+
+struct Snapshot {
+    tasks: Vec<Task>,
+    services: Vec<Service>,
+}
+
+impl Snapshot {
+    /// Reads the services last. Otherwise the old tasks after a rollback would look like the new ones.
+    async fn read(stack: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            tasks: manager::tasks(stack).await?,
+            services: manager::services(stack).await?,
+        })
+    }
+
+    fn find(&self, name: &str) -> (Option<&Service>, Vec<&Task>) {
+        let service = self.services.iter().find(|service| service.spec.name == name);
+        let is_its = |task: &&Task| service.is_some_and(|service| service.id == task.service_id);
+        (service, self.tasks.iter().filter(is_its).collect())
+    }
+}
+
+/// Runs the steps, and returns when all services are done or one has failed.
+pub async fn run(stack: &str, steps: &[Step], timeout: Duration) -> anyhow::Result<()> {
+    let mut tracked = BTreeMap::new();
+    let result = track(stack, steps, timeout, &mut tracked).await;
+    let skipped = steps.iter().filter(|step| step.action != Action::Keep);
+    let skipped = skipped.map(|step| step.service.spec.name.as_str());
+    let skipped: Vec<&str> = skipped.filter(|name| !tracked.contains_key(name)).collect();
+    if !skipped.is_empty() {
+        say_error!("Not deployed: {}", skipped.join(", "));
+    }
+    result?;
+    remove_volume_pins(stack, steps).await
+}
+
+async fn track<'a>(
+    stack: &str,
+    steps: &'a [Step],
+    timeout: Duration,
+    tracked: &mut BTreeMap<&'a str, Tracked>,
+) -> anyhow::Result<()> {
+    let start = Instant::now();
+    loop {
+        let snapshot = Snapshot::read(stack).await?;
+        for (name, entry) in tracked.iter_mut().filter(|(_, entry)| entry.phase != Phase::Done) {
+            let (service, tasks) = snapshot.find(name);
+            let service = service.with_context(|| format!("service {name} was removed"))?;
+            let (phase, text) = match entry.progress.observe(service, &tasks, start.elapsed()) {
+                Ok(status) => status,
+                Err(failure) => return Err(explain(&service.spec, failure).await),
+            };
+            if text != entry.text {
+                say_error!("{name}: {text}");
+            }
+            entry.phase = phase;
+            entry.text = text;
+        }
+        if tracked.len() == steps.len() && tracked.values().all(|entry| entry.phase == Phase::Done) {
+            return Ok(());
+        }
+        for step in steps {
+            let name = step.service.spec.name.as_str();
+            let mut dependencies = step.service.depends_on.iter();
+            let is_due = dependencies.all(|(other, condition)| {
+                tracked
+                    .get(other.as_str())
+                    .is_some_and(|other| other.phase.meets(*condition))
+            });
+            if is_due && !tracked.contains_key(name) {
+                let (service, tasks) = snapshot.find(name);
+                send(step).await.with_context(|| format!("deploy {name}"))?;
+                let entry = Tracked {
+                    progress: Progress::new(service, &tasks, step.action != Action::Keep, timeout),
+                    phase: Phase::Pending,
+                    text: String::new(),
+                };
+                tracked.insert(name, entry);
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn send(step: &Step) -> anyhow::Result<()> {
+    let spec = &step.service.spec;
+    let (verb, existing) = match &step.action {
+        Action::Create => ("creating", None),
+        Action::Update { id, version, .. } => ("updating", Some((id.as_str(), *version))),
+        Action::Keep => return Ok(()),
+    };
+    match labels::flag(&spec.labels, local_image::LABEL) {
+        Some(true) => say_error!("{}: copying the image, and {verb}", spec.name),
+        _ => say_error!("{}: {verb}", spec.name),
+    }
+    for warning in manager::put_service(spec, existing, spec.task.container.registry_auth.as_deref()).await? {
+        say_error!("warning: {}: {warning}", spec.name);
+    }
+    Ok(())
+}
+
+/// Builds the error for a failed service, with the failing task's error and the end of its log.
+async fn explain(spec: &ServiceSpec, failure: Failure) -> anyhow::Error {
+    let mut text = format!("{}: {}", spec.name, failure.reason);
+    if let Some(task) = &failure.task {
+        text += &format!("\ntask {}: {}", task.id, task_error(task));
+    }
+    // A task that was rejected or has no node has no container.
+    if let Some(task) = failure
+        .task
+        .filter(|task| task.status.state != "rejected" && !task.node_id.is_empty())
+    {
+        match manager::log_tail(&task, spec.task.container.tty).await {
+            Ok(log) => text.extend(log.lines().map(|line| format!("\n  | {line}"))),
+            Err(error) => text += &format!("\ncannot read its log: {error:#}"),
+        }
+    }
+    anyhow!("{text}\nSee 'skep explain {}'.", spec.name)
+}
+
+/// Removes the constraints that have brought services to their existing volumes, because they would prevent
+/// a move. This replaces no task. A job keeps its constraint until its next run.
+async fn remove_volume_pins(stack: &str, steps: &[Step]) -> anyhow::Result<()> {
+    for step in steps.iter().filter(|step| !is_job(&step.service.spec)) {
+        let Some(pin) = &step.service.volume_pin else {
+            continue;
+        };
+        let mut spec = step.service.spec.clone();
+        let unrecorded = manager::unrecorded_volumes().await?.volumes;
+        let mut mounts = spec.task.container.mounts.iter();
+        if mounts.any(|mount| unrecorded.iter().any(|volume| volume.name == mount.source)) {
+            continue;
+        }
+        spec.task
+            .placement
+            .get_or_insert_default()
+            .constraints
+            .retain(|constraint| constraint != pin);
+        let services = manager::services(stack).await?;
+        let service = services.iter().find(|service| service.spec.name == spec.name);
+        let service = service.with_context(|| format!("service {} was removed", spec.name))?;
+        manager::put_service(&spec, Some((&service.id, service.version.index)), None).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,318 @@
+//! Tests `skep stack deploy` with the real Docker Compose. `agent/compose/src/core/tests.rs` has the cases of
+//! the translation.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use skep_tests::node::COMMAND_TIMEOUT;
+use skep_tests::suite::Test;
+use skep_tests::{Output, Reply, command, images, swarm, target_dir, until, workspace};
+
+use super::updates::wait_for_status;
+use super::{DEFAULT_TIMEOUT, Fixture};
+
+pub const TESTS: &[Test<Fixture>] = &[
+    (
+        "compose_gives_the_specs_of_docker_stack",
+        gives_the_specs_of_docker_stack,
+    ),
+    (
+        "compose_names_all_errors_and_changes_nothing",
+        names_all_errors_and_changes_nothing,
+    ),
+    (
+        "compose_deploys_the_example_and_fails_no_request",
+        deploys_the_example_and_fails_no_request,
+    ),
+];
+
+/// Stands in for `ssh`: runs the remote command here, against the first node.
+const SSH: &str = r#"#!/bin/sh
+while [ "$1" != -- ]; do shift; done
+shift 2
+DOCKER_HOST=$REMOTE_HOST exec sh -c "$*"
+"#;
+
+/// Turns the image `databases` into one that behaves like `postgres:17`.
+const POSTGRES: &str = r#"cat >/bin/start <<'END'
+#!/bin/sh -e
+export PGDATA=/var/lib/postgresql/data/db
+if [ ! -d $PGDATA ]; then
+    initdb --no-sync --no-locale --wal-segsize=1 -U postgres --pwfile $POSTGRES_PASSWORD_FILE
+    echo 'host all all all scram-sha-256' >>$PGDATA/pg_hba.conf
+fi
+exec postgres -k /tmp -c listen_addresses='*' -c shared_buffers=8MB -c fsync=off
+END
+printf '#!/bin/sh\nexec psql -h /tmp -U postgres -c "SELECT 1"\n' >/bin/pg_isready
+chmod +x /bin/start /bin/pg_isready
+mkdir -p -m 777 /var/lib/postgresql/data"#;
+
+/// Shortens the example's updates.
+const OVERRIDE: &str = "services:
+  web:
+    deploy:
+      update_config: {parallelism: 0, monitor: 1s}
+      rollback_config: {parallelism: 0, monitor: 1s}
+";
+
+/// A directory with a Compose project.
+struct Project<'a> {
+    fixture: &'a Fixture,
+    directory: PathBuf,
+}
+
+impl<'a> Project<'a> {
+    fn new(fixture: &'a Fixture, name: &str) -> Result<Self> {
+        let directory = fixture.cluster.logs().join(name);
+        fs::create_dir_all(directory.join("bin"))?;
+        fs::write(directory.join("bin/ssh"), SSH)?;
+        fs::set_permissions(directory.join("bin/ssh"), fs::Permissions::from_mode(0o755))?;
+        Ok(Self { fixture, directory })
+    }
+
+    fn write(&self, file: &str, text: &str) -> Result<()> {
+        Ok(fs::write(self.directory.join(file), text)?)
+    }
+
+    /// Runs `skep stack deploy` outside of the nodes, with the host `ssh://node1`.
+    fn deploy(&self, arguments: &[&str]) -> Result<Output> {
+        let plugins = target_dir().join("compose");
+        ensure!(
+            plugins.exists(),
+            "Docker Compose is missing: install micromamba, and run `cargo xtask setup`"
+        );
+        let mut skep = Command::new(skep_tests::cluster::agent_binary()?);
+        skep.args(["-H", "ssh://node1", "stack", "deploy", "--resolve-image", "never"])
+            .args(arguments)
+            .current_dir(&self.directory)
+            .env_clear()
+            .env(
+                "PATH",
+                format!("{}/bin:{}", self.directory.display(), std::env::var("PATH")?),
+            )
+            .env("HOME", &self.directory)
+            .env("DOCKER_CONFIG", plugins)
+            .env("REMOTE_HOST", self.fixture.node(1).docker_host());
+        command::run(&mut skep, 2 * COMMAND_TIMEOUT)
+    }
+}
+
+fn gives_the_specs_of_docker_stack(fixture: &Fixture) -> Result<()> {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/swarm/stacks/rich.yml");
+    fixture.docker(&["network", "create", "--driver", "overlay", "exported-outer"])?;
+    fixture.docker(&["stack", "deploy", "--resolve-image", "never", "-c", file, "rich"])?;
+    swarm::wait_for_replicas(
+        fixture.node(1),
+        "rich_web",
+        "2/2 (max 1 per node)",
+        DEFAULT_TIMEOUT,
+    )?;
+    let changes = Project::new(fixture, "rich")?
+        .deploy(&["--dry-run", "-c", file, "rich"])?
+        .ok()?;
+    let expected = "Changes to stack rich:\n~ job rich_job\n    the job runs again";
+    ensure!(changes == expected, "{changes}");
+    fixture.docker(&["stack", "rm", "rich"])?;
+    swarm::wait_for_removal(&fixture.cluster, "rich_web", DEFAULT_TIMEOUT)?;
+    until("the removal of the external network", DEFAULT_TIMEOUT, || {
+        fixture.docker(&["network", "rm", "exported-outer"]).map(Some)
+    })?;
+    Ok(())
+}
+
+fn names_all_errors_and_changes_nothing(fixture: &Fixture) -> Result<()> {
+    let project = Project::new(fixture, "refused")?;
+    let file = r#"services:
+  good: {image: skep-test, ports: ["8089:80"]}
+  private: {image: skep-test, ports: ["127.0.0.1:5432:5432"], privileged: true, volumes: ["./bin:/tools"]}
+  second: {image: skep-test, ports: ["8089:80"]}
+  typo: {image: skep-test, labels: {skep.ingress.alow: 10.0.0.0/8}}
+"#;
+    project.write("compose.yaml", file)?;
+    let errors = project.deploy(&[])?.refused()?;
+    for expected in [
+        "services.private.ports: 127.0.0.1:5432:5432 would be open",
+        "services.private.privileged: not supported",
+        "cannot mount this host's directories",
+        "service refused_second: port '8089' is already in use by service 'refused_good'",
+        "service refused_typo: unknown label skep.ingress.alow",
+    ] {
+        ensure!(errors.contains(expected), "{errors}");
+    }
+    for kind in ["service", "network"] {
+        let names = fixture.docker(&[kind, "ls", "--format", "{{.Name}}"])?;
+        ensure!(!names.contains("refused_"), "{names}");
+    }
+    Ok(())
+}
+
+fn deploys_the_example_and_fails_no_request(fixture: &Fixture) -> Result<()> {
+    let project = Project::new(fixture, "shop")?;
+    let mut copy = Command::new("cp");
+    copy.arg("-rT")
+        .arg(workspace().join("examples/shop"))
+        .arg(&project.directory);
+    command::run(&mut copy, DEFAULT_TIMEOUT)?.ok()?;
+    project.write("compose.override.yaml", OVERRIDE)?;
+    create_postgres_image(fixture)?;
+    let label = "com.docker.compose.project=shop";
+    fixture
+        .node(3)
+        .docker_ok(&["volume", "create", "--label", label, "shop_data"])?;
+
+    let first = project.deploy(&[])?;
+    first.ok()?;
+    let order = [
+        "shop_db: 1/1",
+        "shop_migrate: creating",
+        "shop_migrate: 1/1 completed",
+        "shop_web: copying",
+    ];
+    let order = order.map(|text| first.stderr.find(text));
+    ensure!(order[0].is_some() && order.is_sorted(), "{first}");
+    let database = swarm::containers(&fixture.cluster, "shop_db")?;
+    ensure!(
+        first.stderr.contains("starts on node3") && database[0].node == 3,
+        "{first}"
+    );
+
+    let replies = under_load(fixture, || change_and_roll_back(&project))?;
+    let failed: Vec<&Reply> = replies.iter().filter(|reply| !reply.ok).collect();
+    println!("    {} requests, {} failed", replies.len(), failed.len());
+    ensure!(failed.is_empty(), "{failed:?}");
+    let bodies: Vec<&str> = replies.iter().map(|reply| reply.body.trim()).collect();
+    ensure!(
+        bodies.contains(&"Sale") && bodies.last() == Some(&"Welcome to the shop"),
+        "{bodies:?}"
+    );
+    ensure!(
+        swarm::containers(&fixture.cluster, "shop_db")? == database,
+        "the database was restarted"
+    );
+    let constraints = "{{.Spec.TaskTemplate.Placement.Constraints}}";
+    let constraints = fixture.docker(&["service", "inspect", "--format", constraints, "shop_db"])?;
+    ensure!(constraints == "[]", "{constraints}");
+    remove_example(fixture)
+}
+
+fn change_and_roll_back(project: &Project) -> Result<()> {
+    let fixture = project.fixture;
+    let api_key = || {
+        let tasks = swarm::containers(&fixture.cluster, "shop_web")?;
+        let task = tasks.first().context("no task runs")?;
+        fixture
+            .node(task.node)
+            .docker_ok(&["exec", &task.name, "cat", "/run/secrets/api_key"])
+    };
+    project.write("web/index.html", "Sale")?;
+    project.write(".env", "PORT=8088\nAPI_KEY='$2y$10$new'\nDB_PASSWORD=change-me\n")?;
+    project.write("schema.sql", "ALTER TABLE order_typo ADD price int;")?;
+    let failed = project.deploy(&[])?;
+    let errors = failed.refused()?;
+    for expected in [
+        "Not deployed: shop_web",
+        "non-zero exit (3)",
+        r#""order_typo" does not exist"#,
+    ] {
+        ensure!(errors.contains(expected), "{failed}");
+    }
+    ensure!(
+        failed.stdout.contains("~ secret shop_api_key") && api_key()? == "change-me",
+        "{failed}"
+    );
+
+    project.write("schema.sql", "ALTER TABLE orders ADD price int;")?;
+    let changes = project.deploy(&["--no-build"])?.ok()?;
+    for expected in [
+        "new content of secret shop_api_key",
+        "new build of shop-web:latest",
+    ] {
+        ensure!(changes.contains(expected), "{changes}");
+    }
+    ensure!(!changes.contains("~ service shop_db"), "{changes}");
+    let has_key = |wanted: &str| {
+        until("the secret's content", DEFAULT_TIMEOUT, || {
+            Ok((api_key()? == wanted).then_some(()))
+        })
+    };
+    has_key("$2y$10$new")?;
+
+    fixture.docker(&["service", "rollback", "--detach", "shop_web"])?;
+    wait_for_status(fixture, "shop_web", "rollback_completed")?;
+    has_key("change-me").map(drop)
+}
+
+/// Sends requests to the example's port, in rounds, until a round has begun after `work`.
+fn under_load(fixture: &Fixture, work: impl FnOnce() -> Result<()>) -> Result<Vec<Reply>> {
+    let url = format!("http://{}:8088/", fixture.node(2).address());
+    let is_done = AtomicBool::new(false);
+    let send = || {
+        let mut replies = Vec::new();
+        loop {
+            let is_last = is_done.load(Ordering::SeqCst);
+            let client = &fixture.cluster.client;
+            let round = client.start_get(&url, 50, Duration::from_millis(20), Duration::from_secs(10))?;
+            replies.extend(round.finish()?);
+            if is_last {
+                return Ok(replies);
+            }
+        }
+    };
+    fixture.node(1).wait_until_all_applied()?;
+    std::thread::scope(|scope| {
+        let sender = scope.spawn(send);
+        let result = work();
+        is_done.store(true, Ordering::SeqCst);
+        result.and(sender.join().unwrap_or_else(|_| bail!("the sender panicked")))
+    })
+}
+
+fn create_postgres_image(fixture: &Fixture) -> Result<()> {
+    images::import_databases(&fixture.cluster.nodes)?;
+    for node in &fixture.cluster.nodes {
+        let run = [
+            "run",
+            "--name",
+            "stand-in",
+            "--network",
+            "none",
+            "--user",
+            "root",
+            "databases",
+        ];
+        node.engine(&[&run[..], &["sh", "-ec", POSTGRES]].concat())?
+            .ok()?;
+        let changes = [
+            "--change",
+            r#"CMD ["start"]"#,
+            "--change",
+            "USER nobody",
+            "--change",
+            "STOPSIGNAL SIGINT",
+        ];
+        node.engine(&[&["commit"], &changes[..], &["stand-in", "postgres:17"]].concat())?
+            .ok()?;
+        node.engine(&["rm", "stand-in"])?.ok()?;
+    }
+    Ok(())
+}
+
+fn remove_example(fixture: &Fixture) -> Result<()> {
+    fixture.docker(&["stack", "rm", "shop"])?;
+    for service in ["shop_web", "shop_migrate", "shop_db"] {
+        swarm::wait_for_removal(&fixture.cluster, service, DEFAULT_TIMEOUT)?;
+    }
+    until("the removal of the volume", DEFAULT_TIMEOUT, || {
+        fixture.node(1).skep(&["volume", "rm", "shop_data"]).map(Some)
+    })?;
+    fixture.node(1).engine(&["image", "rm", "shop-web"])?.ok()?;
+    for node in &fixture.cluster.nodes {
+        node.engine(&["image", "rm", "postgres:17", "databases"])?.ok()?;
+    }
+    Ok(())
+}
