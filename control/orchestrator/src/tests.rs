@@ -5,6 +5,7 @@ mod allow_list;
 mod bytes;
 mod catalog;
 mod cron;
+mod deny_list;
 mod drain;
 mod encryption;
 mod extreme_values;

@@ -54,6 +54,7 @@ fn haproxy_names_the_client(fixture: &Fixture) -> Result<()> {
             )?;
         }
     }
+    a_ban_hits_the_client_but_not_the_proxy(fixture)?;
     fixture.docker(&[
         "service",
         "update",
@@ -63,4 +64,31 @@ fn haproxy_names_the_client(fixture: &Fixture) -> Result<()> {
     ])?;
     fixture.remove(&["balanced"])?;
     fixture.node(1).wait_until_all_applied().map(drop)
+}
+
+fn a_ban_hits_the_client_but_not_the_proxy(fixture: &Fixture) -> Result<()> {
+    let client = &fixture.cluster.client;
+    let proxy = client.address().to_string();
+    let steps: [(&[&str], _); 2] = [
+        (&["127.0.0.7", &proxy], ["403", "404"]),
+        (&["rm", "--all"], ["200", "404"]),
+    ];
+    for (arguments, expected) in steps {
+        fixture
+            .node(1)
+            .skep(&[&["ingress", "deny"], arguments].concat())?;
+        fixture.node(1).wait_until_all_applied()?;
+        for (source, expected) in ["127.0.0.7", "127.0.0.8"].into_iter().zip(expected) {
+            let curl = format!(
+                "curl -s -m 10 -o /dev/null -w %{{http_code}} --interface {source} \
+                 --connect-to ::127.0.0.1:9001 http://balanced/"
+            );
+            until(&format!("{expected} for {source}"), DEFAULT_TIMEOUT, || {
+                let status = client.exec(&curl.split(' ').collect::<Vec<_>>())?.ok()?;
+                ensure!(status == expected, "{status}");
+                Ok(Some(()))
+            })?;
+        }
+    }
+    Ok(())
 }

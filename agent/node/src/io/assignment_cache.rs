@@ -230,6 +230,31 @@ mod tests {
         assert!(ledger.load("n3").assignments.is_empty());
     }
 
+    #[test]
+    fn one_ban_does_not_rewrite_a_long_deny_list() {
+        let shard = |id: u8, bans: u8| {
+            let networks = (0..bans).map(|last| (std::net::IpAddr::from([11, 0, id, last]).into(), None));
+            DenyShard::new(id.to_string(), networks.collect())
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let cache = AssignmentCache::new(dir.path());
+        let mut deny_file = DenyList::new();
+        let mut desired = desired();
+        (0..100).for_each(|id| Arc::make_mut(&mut desired.assignments).put(shard(id, 100)));
+        cache.store_changes(&desired, &mut deny_file).unwrap();
+        let written = fs::read(&cache.deny_path).unwrap();
+        let assignments = Arc::make_mut(&mut desired.assignments);
+        assignments.put(shard(1, 101));
+        assignments.deny_list.remove("2");
+        cache.store_changes(&desired, &mut deny_file).unwrap();
+        assert!(fs::read(&cache.deny_path).unwrap() == written);
+        assert!(fs::read(&cache.path).unwrap().len() < 5000);
+        assert!(cache.load("n1").assignments == desired.assignments);
+        // Without its bans, the cache must not be used.
+        fs::remove_file(&cache.deny_path).unwrap();
+        assert_eq!(cache.load("n1").index, 0);
+    }
+
     /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of
     /// crash points.
     fn crashes(seed: u64) -> Result<u64, String> {

@@ -128,3 +128,16 @@ fn table(bans: Vec<BanInfo>) -> String {
     let rows = rows.map(|ban| [ban.network, ban.expires_at.unwrap_or_else(|| "never".to_string())]);
     render_table(&["NETWORK", "EXPIRES"], rows).unwrap_or_else(|| "no bans".to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_may_have_comments_and_an_error_names_its_line() {
+        let text = "# list\n\n192.0.2.0/24 ; SBL1\r\n  2001:db8::1\n";
+        assert_eq!(parse_file(text).unwrap(), ["192.0.2.0/24", "2001:db8::1"]);
+        let error = parse_file(&format!("{text}192.0.2.256")).unwrap_err();
+        assert!(error.to_string().starts_with("line 5: '192.0.2.256'"), "{error}");
+    }
+}
