@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use skep_dns::core::lookup::{LookupResult, QueryKind, TableQuery, lookup};
-use skep_model::{AttachmentAssignment, DnsConfig};
+use skep_model::{AttachmentAssignment, DnsConfig, TaskAssignment};
 
 use super::*;
 
@@ -23,6 +23,7 @@ fn network(id: &str) -> Assignments {
 
 fn service(id: &str, network: &str, vip: &str, aliases: &[&str]) -> Assignments {
     Assignments::single(ServiceAssignment {
+        workload: None,
         service_id: id.into(),
         network_id: network.into(),
         name: format!("shop_{id}"),

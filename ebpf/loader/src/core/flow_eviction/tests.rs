@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Range;
 
-use skep_ebpf_common::FLOW_MESH;
+use skep_ebpf_common::FLOW_VIP;
 
 use super::*;
 use crate::core::map_contents::address;
