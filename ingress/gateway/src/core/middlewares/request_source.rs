@@ -110,10 +110,12 @@ impl IpStrategy {
             _ if !context.trusted.contains(peer) => return None,
             selector => {
                 let values = context.request.headers.get_all(FORWARDED_FOR).iter();
-                let texts: Vec<&str> = values
-                    .filter_map(|value| value.to_str().ok())
-                    .flat_map(|value| value.split(','))
+                // A line with invalid bytes must count too. Otherwise a client could hide the address that the
+                // proxy appends to it, and choose its address with an earlier line.
+                let lines: Vec<_> = values
+                    .map(|value| String::from_utf8_lossy(value.as_bytes()))
                     .collect();
+                let texts: Vec<&str> = lines.iter().flat_map(|line| line.split(',')).collect();
                 let mut addresses = texts.iter().rev().map(|text| {
                     text.trim()
                         .parse::<IpAddr>()
