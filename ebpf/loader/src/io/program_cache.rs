@@ -112,15 +112,19 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
     for pin in with_prefix(pins, PROGRAM_PREFIX)? {
         ids.extend(ProgramInfo::from_pin(pin)?.map_ids()?.unwrap_or_default());
     }
+    // The kernel truncates map names, so a pinned map is recognized by its id. Only maps have uppercase names.
+    let map_pins = bpffs::list(pins)?.into_iter();
+    let pinned: BTreeSet<u32> = map_pins
+        .filter(|name| name.starts_with(|first: char| first.is_ascii_uppercase()))
+        .filter_map(|name| Some(MapInfo::from_pin(pins.join(name)).ok()?.id()))
+        .collect();
     let mut shared_maps = BTreeMap::new();
     for id in ids {
         let info = MapInfo::from_id(id)?;
         let name = info.name_as_str().unwrap_or_default();
         // Skip the constants (`.rodata`): the hash covers them, and they never change. Also skip maps that
         // already have a pin.
-        if name.starts_with(".rodata")
-            || MapInfo::from_pin(pins.join(name)).is_ok_and(|pinned| pinned.id() == id)
-        {
+        if name.starts_with(".rodata") || pinned.contains(&id) {
             continue;
         }
         let mut unpinned = UNPINNED.into_iter();
