@@ -88,7 +88,12 @@ fn task_errors(fixture: &Fixture) -> Result<String> {
 }
 
 fn references(node: &Node) -> Result<Vec<String>> {
-    let listed = node.docker_ok(&["images", "--format", "{{.Repository}}:{{.Tag}}", "skep.local/*"])?;
+    let listed = node.docker_ok(&[
+        "images",
+        "--format",
+        "{{.Repository}}:{{.Tag}}",
+        "skep.local/local-web",
+    ])?;
     Ok(listed.lines().map(String::from).collect())
 }
 
@@ -135,6 +140,8 @@ fn a_local_image_rolls_out_and_back(fixture: &Fixture) -> Result<()> {
             image,
         ])?;
     }
+    let loaded = first.docker_ok(&["images", "--quiet", "skep.local/busybox"])?;
+    ensure!(loaded.is_empty(), "{loaded}");
     let one = references(first)?;
     let copies = [references(fixture.node(2))?, references(fixture.node(3))?].concat();
     ensure!(one.len() == 1 && copies == one, "{one:?} {copies:?}");

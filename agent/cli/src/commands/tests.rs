@@ -195,6 +195,7 @@ fn the_commands_in_the_manual_and_the_examples_parse() {
             text.split("```")
                 .skip(1)
                 .step_by(2)
+                .filter(|block| !block.starts_with("ini"))
                 .map(|block| (path.clone(), block.to_string())),
         );
     }
