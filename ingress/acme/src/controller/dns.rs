@@ -2,11 +2,13 @@
 //! when the order has ended. All progress is stored, so another leader can continue at any step.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use skep_host::error_format::chain;
 use skep_manager::{Clock, ControlError};
 use skep_model::PayloadKind;
 use skep_orchestrator::state::ClusterState;
+use tokio::time::Instant;
 
 use super::store::CertificateStore;
 use crate::core::dns_challenge::{DnsChallenge, InvalidSecret};
@@ -15,6 +17,9 @@ use crate::core::inventory::Inventory;
 use crate::core::order_status::PendingChallenge;
 use crate::io::dns::{DnsClient, DnsError};
 use crate::io::dns_provider::{self, ProviderError};
+
+/// A pass starts no removal after this time, so that a provider that hangs cannot stall other orders.
+const CLEANUP_BUDGET: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 enum RecordError {
@@ -151,7 +156,11 @@ impl DnsSolver<'_> {
         let orders = self.inventory.orders.iter();
         let in_flight = orders.filter(|order| is_ordering && order.progress.is_in_flight());
         let needed: BTreeSet<&String> = in_flight.flat_map(|order| &order.names).collect();
+        let started = Instant::now();
         for stored in &self.inventory.dns_records {
+            if started.elapsed() > CLEANUP_BUDGET {
+                break;
+            }
             if !needed.contains(&stored.record.domain)
                 && stored.is_removal_due(&self.inventory.dns_challenges, self.clock.now_s())
                 && let Err(error) = self.remove(state, stored).await

@@ -153,6 +153,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
                 b"close" => closes = true,
                 b"upgrade" => upgrades = true,
                 b"host" | b"content-length" | b"transfer-encoding" | b"keep-alive" | b"" => {}
+                // A proxy may pass this option on, and the client could then remove its own address.
+                b"x-forwarded-for" => {}
                 name => named.extend(HeaderName::from_bytes(name)),
             }
         }

@@ -51,6 +51,7 @@ impl Certificates {
                 )
             });
         }
+        certificates.remove_superseded(now);
         for challenge in &feed.challenges {
             let domain = challenge.domain.to_ascii_lowercase();
             let cached = previous.challenges.get(&domain);
@@ -66,6 +67,23 @@ impl Certificates {
             }
         }
         (certificates, problems)
+    }
+
+    /// Removes the names whose certificates have all expired, if a valid wildcard covers them. Such a name is
+    /// not ordered again.
+    fn remove_superseded(&mut self, now: i64) {
+        let is_valid = |name: &str| {
+            self.by_name
+                .get(name)
+                .is_some_and(|all| all.iter().any(|loaded| loaded.not_after > now))
+        };
+        let names = self
+            .by_name
+            .keys()
+            .filter(|name| !is_valid(name) && wildcard_of(name).is_some_and(|wildcard| is_valid(&wildcard)));
+        for name in names.cloned().collect::<Vec<_>>() {
+            self.by_name.remove(&name);
+        }
     }
 
     fn add(&mut self, certificate: &Certificate, loaded: Arc<LoadedCertificate>) {
@@ -87,8 +105,12 @@ impl Certificates {
             let mut all = self.by_name.get(name)?.iter().map(|loaded| &loaded.key);
             all.find(|key| can_verify(key)).cloned()
         };
-        best(name).or_else(|| best(&format!("*.{}", name.split_once('.')?.1)))
+        best(name).or_else(|| best(&wildcard_of(name)?))
     }
+}
+
+fn wildcard_of(name: &str) -> Option<String> {
+    Some(format!("*.{}", name.split_once('.')?.1))
 }
 
 #[cfg(test)]

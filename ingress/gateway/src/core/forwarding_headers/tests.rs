@@ -98,8 +98,9 @@ fn the_port_is_the_one_that_the_client_asked() {
 
 #[test]
 fn what_connection_names_ends_here_but_not_what_frames_the_request() {
-    let named = "close, X-Mine, Content-Length, Transfer-Encoding, Host";
+    let named = "close, X-Mine, Content-Length, Transfer-Encoding, Host, X-Forwarded-For";
     let mut request = request(&[
+        ("X-Forwarded-For", "203.0.113.9"),
         ("Connection", named),
         ("X-Mine", "1"),
         ("Content-Length", "1"),
@@ -108,6 +109,7 @@ fn what_connection_names_ends_here_but_not_what_frames_the_request() {
     edit_headers(&mut request, remove_hop_by_hop);
     assert_eq!(request.headers["connection"], "close");
     assert!(!request.headers.contains_key("x-mine"));
+    assert!(request.headers.contains_key("x-forwarded-for"));
     assert!(request.headers.contains_key("content-length") && request.headers.contains_key("host"));
 }
 

@@ -7,8 +7,12 @@ use rcgen::{
 use super::*;
 
 fn make(name: &str, algorithm: &'static SignatureAlgorithm, ends: i32) -> Certificate {
+    make_for("a.test", name, algorithm, ends)
+}
+
+fn make_for(host: &str, name: &str, algorithm: &'static SignatureAlgorithm, ends: i32) -> Certificate {
     let key = KeyPair::generate_for(algorithm).unwrap();
-    let mut certificate = CertificateParams::new(vec!["a.test".to_owned()]).unwrap();
+    let mut certificate = CertificateParams::new(vec![host.to_owned()]).unwrap();
     certificate.not_after = date_time_ymd(ends, 1, 1);
     let certificate = certificate.self_signed(&key).unwrap();
     Certificate {
@@ -67,4 +71,15 @@ fn what_stays_is_not_read_again() {
             .iter()
             .all(|(name, (_, loaded))| Arc::ptr_eq(loaded, &second.by_secret[name].1))
     );
+}
+
+#[test]
+fn a_valid_wildcard_replaces_an_expired_certificate() {
+    let ended = make("ended", &PKCS_ECDSA_P256_SHA256, 2020);
+    let wildcard = make_for("*.test", "wildcard", &PKCS_ECDSA_P256_SHA256, 2035);
+    let all = load(vec![ended, wildcard], &Certificates::default());
+    assert!(Arc::ptr_eq(
+        &all.find("a.test", |_| true).unwrap(),
+        &all.by_secret["wildcard"].1.key
+    ));
 }

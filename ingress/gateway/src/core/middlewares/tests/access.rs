@@ -263,6 +263,8 @@ fn only_allowed_addresses_pass() {
         404
     );
     assert_eq!(status(&depth, &by("10.0.0.1", "192.0.2.7")), 404);
+    let hidden = by("10.0.0.1", "192.0.2.7, 10.0.0.2").header("x-forwarded-for", "ü, 1.1.1.1, 10.0.0.2");
+    assert_eq!(status(&depth, &hidden), 404);
     assert_eq!(
         status(&depth, &by("192.0.2.7", "192.0.2.7, 192.0.2.7")),
         404,
