@@ -386,14 +386,18 @@ impl NetworkReconciler {
             self.config.self_index,
             self.config.data_path_address,
         );
+        let mut bans = DenyRules::new(&desired.assignments);
         match PortForwardingFile::new(&self.config.state_dir).load() {
             Ok(None) => {}
             Ok(Some(host)) => {
-                problems.extend(port_forwarding::mesh::adapt(&mut built.tables.published, &host))
+                problems.extend(port_forwarding::mesh::adapt(&mut built.tables.published, &host));
+                // Hosts that are still in Swarm forward their clients with their own address.
+                let hosts = host.table.hosts.iter().filter(|_| !bans.list.is_empty());
+                bans.exempt
+                    .extend(hosts.map(|host| ipnet::IpNet::from(IpAddr::V4(*host))));
             }
             Err(error) => problems.push(error.to_string()),
         }
-        let bans = DenyRules::new(&desired.assignments);
         if let Err(error) = block_in_place(|| self.deny_list.sync_maps(&mut self.datapath, &bans)) {
             problems.push(format!("the deny list is not up to date on this node: {error}"));
         }
