@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use crate::Api;
 use crate::core::find;
 use crate::core::image::is_reference;
-use crate::core::local_image::{Source, choose, may_be_built, previous, source};
+use crate::core::local_image::{Origin, Source, choose, may_be_built, previous, source, was_pulled};
 use crate::core::query::Query;
 use crate::daemon::ApiError;
 use crate::io::engine::read;
@@ -34,7 +34,7 @@ use crate::response::{
 /// How long the Engine may take to inspect an image. Services with images from a registry must not depend on
 /// the manager's Engine.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A registry that does not respond within this time counts as not having the image.
+/// How long a registry may take to say whether it has an image.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_COPIES: usize = 4;
 /// How many nodes are tried for the second copy.
@@ -48,12 +48,12 @@ pub async fn resolve(
     api: &Api,
     manager: &Manager,
     spec: &mut ServiceSpec,
-    is_read_back: bool,
+    origin: Origin,
     old: Option<&Service>,
 ) -> Result<Option<String>, ApiError> {
-    let source = source(spec, is_read_back, old).map_err(bad_request)?;
+    let source = source(spec, origin, old).map_err(bad_request)?;
     let previous = previous(spec, old);
-    let mut image = find_image(api, spec, source, previous).await?;
+    let mut image = find_image(api, spec, source, old).await?;
     let mut warning = None;
     match &mut image {
         Some(image) if source == Source::Unchanged => warning = moved_tag_warning(api, spec, image).await,
@@ -79,8 +79,8 @@ pub async fn status(api: &Api, name: &str) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let service = find::service(&state, name)?.as_ref();
     let current = service.spec.task.container.local_image.as_deref();
-    let source = source(&service.spec, false, Some(service)).map_err(bad_request)?;
-    let image = find_image(api, &service.spec, source, current).await?;
+    let source = source(&service.spec, Origin::Built, Some(service)).map_err(bad_request)?;
+    let image = find_image(api, &service.spec, source, Some(service)).await?;
     let changed = image.as_ref() != current;
     ok(&ImageStatus { changed })
 }
@@ -90,8 +90,9 @@ async fn find_image(
     api: &Api,
     spec: &ServiceSpec,
     source: Source,
-    previous: Option<&LocalImage>,
+    old: Option<&Service>,
 ) -> Result<Option<LocalImage>, ApiError> {
+    let previous = previous(spec, old);
     let tag = &spec.task.container.image;
     let inspected = match source {
         Source::Registry => return Ok(None),
@@ -117,8 +118,11 @@ async fn find_image(
         }
         Err(error) => return Err(unavailable(format!("cannot look up the image {tag}: {error}"))),
     };
-    if (is_unknown && !may_be_built(&image)) || (source == Source::Detect && is_in_registry(api, spec).await)
-    {
+    if is_unknown && !may_be_built(&image) {
+        return Ok(None);
+    }
+    // An outage of the registry must not change where a service's image comes from.
+    if source == Source::Detect && is_in_registry(api, spec).await.unwrap_or(was_pulled(spec, old)) {
         return Ok(None);
     }
     Ok(Some(choose(tag, &image, &api.manager_id(), previous)))
@@ -129,17 +133,20 @@ async fn inspect(api: &Api, tag: &str) -> Result<Option<serde_json::Value>, ApiE
     inspected.map_err(|_| unavailable("the Docker Engine of this node does not respond"))?
 }
 
-async fn is_in_registry(api: &Api, spec: &ServiceSpec) -> bool {
+/// Returns `None` if the registry is unreachable, fails or limits the rate of requests.
+async fn is_in_registry(api: &Api, spec: &ServiceSpec) -> Option<bool> {
     let container = &spec.task.container;
     let mut request = Request::get(format!("/distribution/{}/json", container.image)).header(HOST, "docker");
     if let Some(auth) = &container.registry_auth {
         request = request.header("X-Registry-Auth", auth);
     }
-    let Ok(request) = request.body(empty_body()) else {
-        return false;
-    };
+    let request = request.body(empty_body()).ok()?;
     let response = timeout(REGISTRY_TIMEOUT, api.engine.send(request)).await;
-    matches!(response, Ok(Ok(response)) if response.status().is_success())
+    match response.ok()?.ok()?.status() {
+        // Docker Hub denies access to a repository that does not exist.
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Some(false),
+        status => status.is_success().then_some(true),
+    }
 }
 
 async fn moved_tag_warning(api: &Api, spec: &ServiceSpec, image: &LocalImage) -> Option<String> {

@@ -19,6 +19,7 @@ use skep_orchestrator::{gateway, service_defaults, validate};
 
 use crate::core::container::is_predefined;
 use crate::core::dto::service::ServiceDto;
+use crate::core::local_image::Origin;
 use crate::core::query::Query;
 use crate::core::version::ApiVersion;
 use crate::core::{find, image, name_generator, unsupported, versioned_options};
@@ -65,7 +66,7 @@ pub async fn inspect(api: &Api, reference: &str, query: &Query) -> ApiResult {
 }
 
 /// Parses a spec according to the client's API version. Also returns whether the client has edited a stored
-/// spec. Only such a spec has the isolation that [`normalize_container`] fills in.
+/// spec. Only such a spec has both the isolation and the runtime that [`normalize_container`] fills in.
 async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<(ServiceSpec, bool), ApiError> {
     let value = parse_value(&read_bytes(&mut body).await?)?;
     if let Some(feature) = unsupported::service_feature(&value) {
@@ -76,7 +77,7 @@ async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<(S
     }
     let mut spec = decode(value)?;
     versioned_options::adjust(version, &mut spec);
-    let is_read_back = spec.task.container.isolation == "default";
+    let is_read_back = spec.task.container.isolation == "default" && spec.task.runtime == "container";
     normalize_container(&mut spec)?;
     Ok((spec, is_read_back))
 }
@@ -109,7 +110,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
         let state = manager.state().borrow().clone();
         spec.name = name_generator::generate(rand::random(), |name| state.service_named(name).is_some());
     }
-    images::resolve(api, &manager, &mut spec, false, None).await?;
+    images::resolve(api, &manager, &mut spec, Origin::Built, None).await?;
     let id = object_id(rand::random());
     let mut response = json!({"ID": id});
     let warnings = validate::warnings(&spec);
@@ -148,9 +149,17 @@ pub async fn update(
         Some(given) => Some(given),
         None => stored_auth(&service, query.get("registryAuthFrom"))?,
     };
+    // `docker service update` always sends one of these, and `scale` sends neither (docker/cli
+    // cli/command/service/update.go, scale.go).
+    let names_auth = query.has("registryAuthFrom") || registry_auth(&parts.headers).is_some();
+    let origin = match (is_read_back, names_auth) {
+        (false, _) => Origin::Built,
+        (true, true) => Origin::Update,
+        (true, false) => Origin::Edit,
+    };
     let image_warning = match rollback {
         true => None,
-        false => images::resolve(api, &manager, &mut spec, is_read_back, Some(&service)).await?,
+        false => images::resolve(api, &manager, &mut spec, origin, Some(&service)).await?,
     };
     let state = manager.state().borrow().clone();
     let restored = service.previous_spec.as_ref().filter(|_| rollback);

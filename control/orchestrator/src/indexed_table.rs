@@ -42,6 +42,8 @@ pub enum By {
     Gateway,
     /// Marks a service whose tasks are rebalanced.
     Rebalanced,
+    /// Marks a service with network rules, or a network with a label for isolation.
+    Policy,
     /// Marks a global service or a global job.
     Global,
     /// Marks a volume whose node has reported that it lacks the valid data.

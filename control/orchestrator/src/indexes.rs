@@ -7,6 +7,7 @@ use skep_model::*;
 
 use crate::gateway::{self, name_bindings};
 use crate::indexed_table::{By, Indexed};
+use crate::network::policy;
 use crate::state::{has_ended, networks_of, should_run};
 use crate::volume_data::local_volumes::is_live;
 use crate::{placement_labels, secret_config};
@@ -72,6 +73,7 @@ impl Indexed for Service {
             Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
         );
         keys.extend(mark(By::Global, is_global));
+        keys.extend(mark(By::Policy, policy::count_rules(&self.spec) > 0));
         keys.extend(mark(By::Rebalanced, placement_labels::is_rebalanced(self)));
         keys
     }
@@ -81,6 +83,10 @@ impl Indexed for Network {
     fn keys(&self) -> Vec<Key<'_>> {
         mark(By::Ingress, self.spec.ingress)
             .into_iter()
+            .chain(mark(
+                By::Policy,
+                self.spec.labels.contains_key(policy::ISOLATE_LABEL),
+            ))
             .chain([name_key(&self.spec.name), (By::Vni, self.vni.to_string().into())])
             .collect()
     }

@@ -57,11 +57,12 @@ pub fn running_nodes<'a>(
 }
 
 /// The ids of the nodes that could keep a further copy, best first. Managers come first, because they can
-/// read all of the swarm's data anyway.
+/// read all of the swarm's data anyway. A worker must meet the constraints, because an image may hold secrets.
 pub fn standby_nodes<'a>(state: &'a ClusterState, spec: &ServiceSpec, image: &LocalImage) -> Vec<&'a str> {
     let nodes = state.ready_nodes();
     let mut nodes =
         Vec::from_iter(nodes.filter(|node| is_usable(image, node) && !image.nodes.contains(&node.id)));
+    nodes.retain(|node| node.spec.role() == Role::Manager || meets_constraints(spec, node));
     nodes.sort_by_cached_key(|node| (node.spec.role() != Role::Manager, !meets_constraints(spec, node)));
     nodes.into_iter().map(|node| node.id.as_str()).collect()
 }

@@ -19,6 +19,17 @@ pub enum Source {
     Local,
 }
 
+/// How the client has produced a request's spec.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// The client has built the whole spec, as `docker stack deploy` does.
+    Built,
+    /// `docker service update` has edited the stored spec.
+    Update,
+    /// Another client, such as `docker service scale`, has edited the stored spec.
+    Edit,
+}
+
 /// Returns the service's local image, if `spec` names the same tag.
 pub fn previous<'a>(spec: &ServiceSpec, old: Option<&'a Service>) -> Option<&'a LocalImage> {
     let container = &old?.spec.task.container;
@@ -26,18 +37,27 @@ pub fn previous<'a>(spec: &ServiceSpec, old: Option<&'a Service>) -> Option<&'a 
     image.filter(|_| container.image == spec.task.container.image)
 }
 
-/// Chooses the source. `is_read_back` means that the client has edited the stored spec, as
-/// `docker service update` and `scale` do, instead of building a spec from a file.
+/// Whether the service already pulls the tag that `spec` names. Ignores the stored digest, because the Docker
+/// CLI adds none while the registry fails.
+pub fn was_pulled(spec: &ServiceSpec, old: Option<&Service>) -> bool {
+    old.is_some_and(|old| {
+        let container = &old.spec.task.container;
+        let tag = container.image.split('@').next();
+        container.local_image.is_none() && tag == Some(spec.task.container.image.as_str())
+    })
+}
+
+/// Chooses the source.
 ///
 /// # Errors
 /// The label asks for a local image, but the name is not a tag.
-pub fn source(spec: &ServiceSpec, is_read_back: bool, old: Option<&Service>) -> Result<Source, String> {
+pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Result<Source, String> {
     let name = &spec.task.container.image;
     let label = labels::flag(&spec.labels, LABEL);
     let same = old.filter(|old| {
         old.spec.task.container.image == *name && labels::flag(&old.spec.labels, LABEL) == label
     });
-    if same.is_some_and(|old| keeps_image(spec, is_read_back, old)) {
+    if same.is_some_and(|old| keeps_image(spec, origin, old)) {
         return Ok(Source::Unchanged);
     }
     let is_tag = !name.is_empty() && !name.contains('@') && !name.starts_with("sha256:");
@@ -51,9 +71,9 @@ pub fn source(spec: &ServiceSpec, is_read_back: bool, old: Option<&Service>) -> 
     }
 }
 
-/// `--image` with the same tag is not visible in a request, so an edit that changes nothing counts as one.
-/// Any other edit, except `--force`, must not deploy a build that nobody has asked for.
-fn keeps_image(spec: &ServiceSpec, is_read_back: bool, old: &Service) -> bool {
+/// `--image` with the same tag is not visible in a request, so an [`Origin::Update`] that changes nothing counts
+/// as one. Any other edit, except `--force`, must not deploy a build that nobody has asked for.
+fn keeps_image(spec: &ServiceSpec, origin: Origin, old: &Service) -> bool {
     let [new, stored] = [spec, &old.spec].map(|spec| {
         let mut spec = spec.clone();
         service_defaults::insert(&mut spec);
@@ -68,7 +88,8 @@ fn keeps_image(spec: &ServiceSpec, is_read_back: bool, old: &Service) -> bool {
     });
     // Deploying an unchanged stack after a migration from Docker Swarm must replace no task.
     let is_imported = old.import.is_some() && old.spec.task.container.local_image.is_none();
-    (is_read_back && new != stored && new.task.force_update == stored.task.force_update)
+    let is_other_edit = origin == Origin::Edit || (origin == Origin::Update && new != stored);
+    (is_other_edit && new.task.force_update == stored.task.force_update)
         || (is_imported && new.task == stored.task)
 }
 
@@ -127,7 +148,7 @@ mod tests {
 
     #[test]
     fn the_name_and_the_label_choose_the_source() {
-        let of = |image, label| source(&spec(image, label), false, None);
+        let of = |image, label| source(&spec(image, label), Origin::Built, None);
         assert_eq!(of("shop/web:1", None), Ok(Source::Detect));
         assert_eq!(of("web", Some("false")), Ok(Source::Registry));
         for image in [
@@ -150,14 +171,30 @@ mod tests {
             ..Service::default()
         };
         let mut new = old.spec.clone();
-        assert_eq!(source(&new, true, Some(&old)), Ok(Source::Detect));
+        assert_eq!(source(&new, Origin::Update, Some(&old)), Ok(Source::Detect));
+        assert_eq!(source(&new, Origin::Edit, Some(&old)), Ok(Source::Unchanged));
         old.import = Some(Default::default());
-        assert_eq!(source(&new, false, Some(&old)), Ok(Source::Unchanged));
+        assert_eq!(source(&new, Origin::Built, Some(&old)), Ok(Source::Unchanged));
         new.task.container.env.push("A=1".into());
-        assert_eq!(source(&new, true, Some(&old)), Ok(Source::Unchanged));
-        assert_eq!(source(&new, false, Some(&old)), Ok(Source::Detect));
+        assert_eq!(source(&new, Origin::Update, Some(&old)), Ok(Source::Unchanged));
+        assert_eq!(source(&new, Origin::Built, Some(&old)), Ok(Source::Detect));
         new.task.force_update += 1;
-        assert_eq!(source(&new, true, Some(&old)), Ok(Source::Detect));
+        assert_eq!(source(&new, Origin::Update, Some(&old)), Ok(Source::Detect));
+        assert_eq!(source(&new, Origin::Edit, Some(&old)), Ok(Source::Detect));
+    }
+
+    #[test]
+    fn a_service_without_a_local_image_has_pulled_its_tag() {
+        let mut old = Service {
+            spec: spec("web:1@sha256:1", None),
+            ..Service::default()
+        };
+        let new = spec("web:1", None);
+        assert!(was_pulled(&new, Some(&old)));
+        assert!(!was_pulled(&new, None));
+        assert!(!was_pulled(&spec("web:2", None), Some(&old)));
+        old.spec.task.container.local_image = Some(Box::default());
+        assert!(!was_pulled(&new, Some(&old)));
     }
 
     #[test]

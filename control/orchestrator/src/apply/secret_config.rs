@@ -15,6 +15,8 @@ use crate::labels;
 use crate::secret_config::{MUTABLE_LABEL, check_replaceable, references, revisions};
 use crate::state::ClusterState;
 
+const STACK_LABEL: &str = "com.docker.stack.namespace";
+
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreatePayload) -> ApplyResult {
     let kind = c.kind();
     let name = &c.spec.name;
@@ -47,6 +49,12 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdatePayload) -> 
     let has_data = !c.spec.data.is_empty();
     if has_data && c.spec.data != payload.spec.data {
         check_replaceable(kind, &payload.spec)?;
+        if c.spec.labels.get(STACK_LABEL) != payload.spec.labels.get(STACK_LABEL) {
+            return Err(invalid(format!(
+                "{ONLY_LABELS}: {} {name} has other content, and is not this stack's: mark it as external, or rename it",
+                kind.as_str()
+            )));
+        }
         if kind == PayloadKind::Secret && labels::flag(&c.spec.labels, MUTABLE_LABEL) != Some(true) {
             return Err(invalid(format!(
                 "{ONLY_LABELS}: to replace the content of secret {name}, give it the label {MUTABLE_LABEL}=true, or run 'skep secret update {name} FILE'"
@@ -102,7 +110,8 @@ fn store_content(payload: &mut Payload, at: ApplyContext, data: &Bytes) {
     let revision = match known {
         Some(index) => payload.old_contents.remove(index).revision,
         None => {
-            payload.last_revision += 1;
+            // A restore resets `last_revision`, but never repeats an index. Commands may share an index.
+            payload.last_revision = at.index.max(payload.last_revision + 1);
             payload.last_revision
         }
     };

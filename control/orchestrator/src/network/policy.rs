@@ -110,7 +110,7 @@ pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rej
     }
     let others = state
         .services
-        .values()
+        .marked(By::Policy)
         .filter(|other| other.spec.name != spec.name);
     let count = count_rules(spec) + others.map(|other| count_rules(&other.spec)).sum::<usize>();
     if count > MAX_RULES {
@@ -121,7 +121,8 @@ pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rej
     Ok(())
 }
 
-fn count_rules(spec: &ServiceSpec) -> usize {
+/// The number of entries in a service's ingress and egress rules.
+pub(crate) fn count_rules(spec: &ServiceSpec) -> usize {
     let values = [INGRESS_LABEL, EGRESS_LABEL]
         .into_iter()
         .filter_map(|label| spec.labels.get(label));
@@ -192,15 +193,7 @@ pub fn list(state: &ClusterState) -> Vec<PolicyEntry> {
 
 /// Lists the published ports that have an allow list. Empty if the swarm has no policy.
 pub fn restricted_ports(state: &ClusterState) -> Vec<RestrictedPortsAssignment> {
-    let has_policy = state
-        .networks
-        .values()
-        .any(|network| network.spec.labels.contains_key(ISOLATE_LABEL))
-        || state
-            .services
-            .values()
-            .any(|service| count_rules(&service.spec) > 0);
-    if !has_policy {
+    if state.networks.count(By::Policy, "") + state.services.count(By::Policy, "") == 0 {
         return Vec::new();
     }
     let allow_lists = AllowLists::from_state(state);

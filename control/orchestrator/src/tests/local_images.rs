@@ -1,8 +1,12 @@
 //! Tests where the tasks of a service with a local image run.
 
+use std::sync::Arc;
+
 use skep_model::*;
 
 use super::world::{World, node, service_spec};
+use crate::local_image::standby_nodes;
+use crate::state::ClusterState;
 
 fn spec(reference: &str, nodes: &[&str]) -> ServiceSpec {
     let mut spec = service_spec("web", 1);
@@ -39,4 +43,18 @@ fn a_task_needs_the_architecture_and_an_update_prefers_a_node_with_the_image() {
     }));
     world.settle();
     assert_eq!(world.task("web.1").unwrap().node_id, "n3");
+}
+
+#[test]
+fn an_excluded_worker_gets_no_copy() {
+    let mut state = ClusterState::default();
+    for (id, role) in [("n1", Role::Worker), ("n2", Role::Worker), ("n3", Role::Manager)] {
+        let mut node = node(id);
+        node.spec.set_role(role);
+        state.nodes.insert(id.into(), Arc::new(node));
+    }
+    let mut spec = spec("one", &[]);
+    spec.task.placement.get_or_insert_default().constraints = vec!["node.id==n2".into()];
+    let image = spec.task.container.local_image.as_deref().unwrap();
+    assert_eq!(standby_nodes(&state, &spec, image), ["n3", "n2"]);
 }

@@ -209,3 +209,31 @@ fn an_internal_secret_keeps_its_content() {
     let rejection = world.apply(change).rejection.unwrap();
     assert!(rejection.message.contains("Skep itself"), "{rejection:?}");
 }
+
+#[test]
+fn a_stack_cannot_replace_content_that_it_does_not_own() {
+    let mut world = swarm(spec(1));
+    let mut foreign = secret("two");
+    let label = "com.docker.stack.namespace";
+    foreign.labels.insert(label.into(), "shop".into());
+    let change = store(&world, foreign);
+    let rejection = world.apply(change).rejection.unwrap();
+    assert!(rejection.message.contains("not this stack's"), "{rejection:?}");
+}
+
+#[test]
+fn a_restored_swarm_reuses_no_revision() {
+    let world = swarm(spec(1));
+    let revision_at = |index: u64, data: &'static str| {
+        let mut state = world.state.clone();
+        let command = Command {
+            now: world.now,
+            change: Some(store(&world, secret(data))),
+            request_id: None,
+        };
+        state.apply(index, &command);
+        state.secrets["key"].revision
+    };
+    let next = world.state.index + 1;
+    assert_ne!(revision_at(next, "lost"), revision_at(next + 1000, "new"));
+}
