@@ -9,7 +9,7 @@ use skep_model::{PayloadKind, ServiceSpec};
 use skep_orchestrator::{labels, local_image};
 
 use crate::core::image::{self, Distribution, ResolveImage};
-use crate::core::plan::Step;
+use crate::core::plan::{Step, obsolete_services};
 use crate::core::stack::{NAMESPACE_LABEL, Report, Stack, StackService};
 use crate::core::swarm::{Service, Swarm};
 use crate::core::translate::translate;
@@ -33,9 +33,9 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let compose = Compose::new(options);
     let mut report = Report::default();
     let project = unsupported::read(&compose.config()?, &mut report).context("read the project")?;
-    let swarm = manager::read_swarm(&project.name, !project.volumes.is_empty()).await?;
+    let swarm = manager::read_swarm(&project).await?;
     let mut stack = translate(&project, &Files::new(&compose, &project)?, &swarm, &mut report);
-    let removed = find_removed(&stack, &swarm, options.prune, &mut report);
+    let removed = find_removed(&compose, &stack, &swarm, options.prune, &mut report);
     let mut reasons = Reasons::new();
     let mut changes: Vec<String> = stack
         .new_networks
@@ -90,11 +90,30 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Returns the services that `--prune` removes. Without that option, warns about them.
-fn find_removed<'a>(stack: &Stack, swarm: &'a Swarm, prune: bool, report: &mut Report) -> Vec<&'a Service> {
-    let is_gone = |old: &&Service| stack.services.iter().all(|new| new.spec.name != old.spec.name);
-    let gone = swarm.services.iter().filter(is_gone);
+fn find_removed<'a>(
+    compose: &Compose,
+    stack: &Stack,
+    swarm: &'a Swarm,
+    prune: bool,
+    report: &mut Report,
+) -> Vec<&'a Service> {
+    if obsolete_services(stack, swarm, &[]).is_empty() {
+        return Vec::new();
+    }
+    // The services of inactive profiles are still part of the project.
+    let gone = match compose.all_services() {
+        Ok(keys) => obsolete_services(stack, swarm, &keys),
+        Err(error) => {
+            let text = format!("cannot tell which services the project no longer has: {error:#}");
+            match prune {
+                true => report.error(text),
+                false => report.warn(text),
+            }
+            return Vec::new();
+        }
+    };
     if prune {
-        return gone.collect();
+        return gone;
     }
     for service in gone {
         report.warn(format!(

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use skep_host::say_error;
 use skep_model::ServiceSpec;
 use skep_orchestrator::state::is_job;
@@ -69,6 +69,7 @@ async fn track<'a>(
     tracked: &mut BTreeMap<&'a str, Tracked>,
 ) -> anyhow::Result<()> {
     let start = Instant::now();
+    let mut waiting = BTreeMap::new();
     loop {
         let snapshot = Snapshot::read(stack).await?;
         for (name, entry) in tracked.iter_mut().filter(|(_, entry)| entry.phase != Phase::Done) {
@@ -97,6 +98,10 @@ async fn track<'a>(
             });
             if is_due && !tracked.contains_key(name) {
                 let (service, tasks) = snapshot.find(name);
+                if step.must_wait(&tasks) {
+                    record_wait(&mut waiting, name, start.elapsed(), timeout)?;
+                    continue;
+                }
                 send(step).await.with_context(|| format!("deploy {name}"))?;
                 let entry = Tracked {
                     progress: Progress::new(service, &tasks, step.action != Action::Keep, timeout),
@@ -108,6 +113,26 @@ async fn track<'a>(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Records since when a job's update waits for an earlier run. Fails once it has waited for `timeout`.
+fn record_wait<'a>(
+    waiting: &mut BTreeMap<&'a str, Duration>,
+    name: &'a str,
+    now: Duration,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let since = *waiting.entry(name).or_insert_with(|| {
+        say_error!("{name}: waiting for its earlier run to end");
+        now
+    });
+    ensure!(
+        now.saturating_sub(since) < timeout,
+        "{name}: its earlier run has not ended after {} s (--timeout). \
+        Deploy again later, or stop it with 'docker service rm {name}'",
+        timeout.as_secs()
+    );
+    Ok(())
 }
 
 async fn send(step: &Step) -> anyhow::Result<()> {
@@ -170,4 +195,19 @@ async fn remove_volume_pins(stack: &str, steps: &[Step]) -> anyhow::Result<()> {
         manager::put_service(&spec, Some((&service.id, service.version.index)), None).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_for_an_earlier_run_times_out() {
+        let mut waiting = BTreeMap::new();
+        let timeout = Duration::from_secs(600);
+        for (seconds, is_ok) in [(100, true), (699, true), (700, false)] {
+            let result = record_wait(&mut waiting, "job", Duration::from_secs(seconds), timeout);
+            assert_eq!(result.is_ok(), is_ok, "{seconds}");
+        }
+    }
 }

@@ -8,8 +8,9 @@ use skep_orchestrator::cron::SCHEDULE_LABEL;
 use skep_orchestrator::state::is_job;
 
 use super::diff;
-use super::stack::StackService;
-use super::swarm::Service;
+use super::progress::is_active;
+use super::stack::{Stack, StackService};
+use super::swarm::{Service, Swarm, Task};
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {
@@ -61,6 +62,15 @@ impl Step {
         Self { service, action }
     }
 
+    /// Whether the step must wait for the job's current run. Any update starts a new run, and kills that one.
+    pub fn must_wait(&self, tasks: &[&Task]) -> bool {
+        let spec = &self.service.spec;
+        matches!(self.action, Action::Update { .. })
+            && is_job(spec)
+            && !spec.labels.contains_key(SCHEDULE_LABEL)
+            && tasks.iter().copied().any(is_active)
+    }
+
     /// Returns the step's lines in the list of changes, or `None` if nothing changes.
     pub fn describe(&self) -> Option<String> {
         let spec = &self.service.spec;
@@ -73,6 +83,17 @@ impl Step {
             Action::Keep => None,
         }
     }
+}
+
+/// Returns the deployed services that are neither in the stack nor in `keys`, the names in the project.
+pub fn obsolete_services<'a>(stack: &Stack, swarm: &'a Swarm, keys: &[String]) -> Vec<&'a Service> {
+    let is_obsolete = |old: &&Service| {
+        stack.services.iter().all(|new| new.spec.name != old.spec.name)
+            && keys
+                .iter()
+                .all(|key| format!("{}_{key}", stack.name) != old.spec.name)
+    };
+    swarm.services.iter().filter(is_obsolete).collect()
 }
 
 /// Whether the restart policy can leave a slot without a task.

@@ -295,6 +295,13 @@ impl Counts {
     }
 }
 
+/// Whether the task runs or is about to. A task that waits for a restart or fits no node does not count,
+/// because a broken job could otherwise never be replaced.
+pub fn is_active(task: &Task) -> bool {
+    let is_unschedulable = task.status.state == "pending" && !task.status.err.is_empty();
+    is_wanted(task) && !has_ended(task) && task.desired_state != "ready" && !is_unschedulable
+}
+
 fn is_wanted(task: &Task) -> bool {
     matches!(task.desired_state.as_str(), "ready" | "running" | "complete")
 }

@@ -1,5 +1,7 @@
 //! What a deployment reads from the swarm: the fields that it needs from the Docker API's responses.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 use skep_api::UnrecordedVolumes;
 use skep_model::{IpamConfig, Labels, PayloadKind, PayloadSpec, ServiceSpec, predefined_name};
@@ -16,11 +18,23 @@ pub struct Swarm {
     pub secrets: Vec<Payload>,
     pub configs: Vec<Payload>,
     pub volumes: UnrecordedVolumes,
+    /// The names of all volumes on the nodes that responded, including the recorded ones. They are only read
+    /// if a node did not respond and the project has a volume that no service mounts yet.
+    pub found_volumes: BTreeSet<String>,
 }
 
 impl Swarm {
     pub fn service(&self, name: &str) -> Option<&Service> {
         self.services.iter().find(|service| service.spec.name == name)
+    }
+
+    /// Whether a deployed service of the stack mounts the volume.
+    pub fn is_mounted(&self, volume: &str) -> bool {
+        let mut mounts = self
+            .services
+            .iter()
+            .flat_map(|service| &service.spec.task.container.mounts);
+        mounts.any(|mount| mount.source == volume)
     }
 
     pub fn payload(&self, kind: PayloadKind, name: &str) -> Option<&Payload> {
@@ -136,6 +150,7 @@ pub struct Network {
     pub attachable: bool,
     #[serde(rename = "EnableIPv6")]
     pub ipv6: bool,
+    pub labels: Option<Labels>,
     pub options: Option<Labels>,
     #[serde(rename = "IPAM")]
     pub ipam: Ipam,

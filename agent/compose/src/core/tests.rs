@@ -6,10 +6,11 @@ mod progress;
 use serde_json::{Value, json};
 use skep_api::UnrecordedVolume;
 use skep_model::{PayloadKind, ServiceSpec};
+use skep_orchestrator::template::spec::expand_with_placeholders;
 
-use super::plan::{Action, Step};
+use super::plan::{Action, Step, obsolete_services};
 use super::stack::{PROJECT_LABEL, Report, Stack};
-use super::swarm::{Service, Swarm};
+use super::swarm::{Service, Swarm, Task};
 use super::translate::{Client, FileInfo, translate};
 use super::{diff, image, project, unsupported};
 
@@ -199,6 +200,9 @@ fn dependencies_come_first_and_a_migration_is_a_job() {
     let job = json!(stack.services[1].spec);
     assert_eq!(job["Mode"]["ReplicatedJob"]["TotalCompletions"], 1);
     assert_eq!(job["TaskTemplate"]["RestartPolicy"]["Condition"], "none");
+    let check = |index: usize| stack.services[index].spec.task.container.healthcheck.clone();
+    assert_eq!(check(1).unwrap().test, ["NONE"]);
+    assert!(check(0).is_none());
     services["store"] = after("app", "service_started");
     assert!(run(&services, &swarm(), false).1.errors[0].contains("cycle"));
 }
@@ -311,4 +315,95 @@ fn a_digest_is_kept_only_for_the_same_tag() {
     assert_eq!(pinned.task.placement.as_ref().unwrap().platforms.len(), 1);
     assert!(image::keep(&mut same, &pinned) && same == pinned);
     assert!(!image::keep(&mut spec(json!({"image": "web:2"})), &pinned));
+}
+
+#[test]
+fn isolation_is_compared_only_if_the_file_sets_it() {
+    let errors = |labels: Value, live: Value| {
+        let config = json!({
+            "name": "shop",
+            "services": {"web": {"networks": {"default": null}}},
+            "networks": {"default": {"name": "net", "labels": labels}},
+        });
+        let mut swarm = swarm();
+        swarm.networks =
+            serde_json::from_value(json!([{"Name": "net", "Scope": "swarm", "Labels": live}])).unwrap();
+        let mut report = Report::default();
+        let project = unsupported::read(&config, &mut report).unwrap();
+        translate(&project, &Host { is_remote: false }, &swarm, &mut report);
+        report.errors.join("\n")
+    };
+    let mode = |mode: &str| json!({"skep.network.isolate": mode});
+    let proxy = |names: &str| json!({"skep.network.proxy": names});
+    let live = || json!({"skep.network.isolate": "audit", "skep.network.proxy": "a,b"});
+    assert_eq!(errors(json!({}), live()), "");
+    assert_eq!(errors(mode("audit"), live()), "");
+    assert_eq!(errors(proxy("b, a"), live()), "");
+    assert_eq!(errors(mode("off"), Value::Null), "");
+    assert!(errors(mode("on"), Value::Null).ends_with("'skep net isolate net on'"));
+    assert!(errors(proxy("a,c"), live()).ends_with("'skep net isolate net audit --proxy a --proxy c'"));
+}
+
+#[test]
+fn an_update_waits_for_an_active_task_of_a_job() {
+    let must_wait = |web: &Value, desired: &str, state: &str, error: &str| {
+        let service = run(&json!({"web": web}), &swarm(), false).0.services.remove(0);
+        let existing = deployed(service.spec.clone());
+        let task = json!({"DesiredState": desired, "Status": {"State": state, "Err": error}});
+        let task: Task = serde_json::from_value(task).unwrap();
+        Step::new(service, Some(&existing), vec!["a reason".to_string()]).must_wait(&[&task])
+    };
+    let job = json!({"deploy": {"mode": "replicated-job"}});
+    assert!(must_wait(&job, "complete", "starting", ""));
+    assert!(must_wait(&job, "complete", "running", ""));
+    assert!(!must_wait(&job, "complete", "failed", ""));
+    assert!(!must_wait(&job, "complete", "pending", "no suitable node"));
+    assert!(!must_wait(&job, "ready", "ready", ""));
+    assert!(!must_wait(&job, "shutdown", "running", ""));
+    assert!(!must_wait(&json!({}), "running", "running", ""));
+}
+
+#[test]
+fn an_unreachable_node_blocks_only_an_unknown_volume() {
+    let web = json!({"volumes": [{"type": "volume", "source": "data", "target": "/data"}]});
+    let mut swarm = swarm();
+    swarm.volumes.unreachable.push("node2".to_string());
+    assert!(errors(web.clone(), &swarm, false).contains("whether shop_data exists on node2"));
+    assert_eq!(errors(json!({}), &swarm, false), "");
+    let mut placed = web.clone();
+    placed["deploy"] = json!({"placement": {"constraints": ["node.role==manager"]}});
+    assert_eq!(errors(placed, &swarm, false), "");
+    swarm.found_volumes.insert("shop_data".to_string());
+    assert_eq!(errors(web.clone(), &swarm, false), "");
+    swarm.found_volumes.clear();
+    swarm.services.push(deployed(spec(web.clone())));
+    assert_eq!(errors(web, &swarm, false), "");
+}
+
+#[test]
+fn only_invalid_templates_are_escaped() {
+    let spec = spec(json!({
+        "environment": {"A": "x{{{y", "B": "{{.Name}}", "C": "{{.Task.Slot}}", "D": "{{.Service.Labels.team}}"},
+        "deploy": {"labels": {"team": "red"}},
+    }));
+    let expanded = expand_with_placeholders(&spec).unwrap();
+    assert_eq!(expanded.env, ["A=x{{{y", "B={{.Name}}", "C=1", "D=red"]);
+}
+
+#[test]
+fn a_service_of_an_inactive_profile_is_not_obsolete() {
+    let mut swarm = swarm();
+    let (old, _) = run(&json!({"web": {}, "debug": {}, "gone": {}}), &swarm, false);
+    swarm.services = old
+        .services
+        .into_iter()
+        .map(|service| deployed(service.spec))
+        .collect();
+    let (stack, _) = run(&json!({"web": {}}), &swarm, false);
+    let obsolete = obsolete_services(&stack, &swarm, &["debug".to_string()]);
+    let names: Vec<&str> = obsolete
+        .iter()
+        .map(|service| service.spec.name.as_str())
+        .collect();
+    assert_eq!(names, ["shop_gone"]);
 }

@@ -90,6 +90,7 @@ fn translate_service(cx: &mut Context) -> StackService {
     if let Some(existing) = cx.existing {
         allow_list::carry_over(&existing.labels, &mut spec.labels);
     }
+    container::escape_environment(&mut spec);
     payloads::attach(cx, &mut spec.task.container);
     mounts::attach(cx, &mut spec);
     let volume_pin = volumes::pin(cx, &mut spec);

@@ -54,6 +54,12 @@ impl Compose {
         unescape(&output).context("read the output of 'docker compose config'")
     }
 
+    /// Returns the names of the project's services, including those of inactive profiles.
+    pub fn all_services(&self) -> anyhow::Result<Vec<String>> {
+        let output = self.output(&["--profile", "*", "config", "--services"], Stdio::piped())?;
+        Ok(output.lines().map(str::to_string).collect())
+    }
+
     /// Returns the variables that Compose knows, as lines of the form `NAME=VALUE`.
     pub fn environment(&self) -> anyhow::Result<String> {
         self.output(&["config", "--environment"], Stdio::piped())

@@ -8,11 +8,14 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use skep_api::{StackCheck, UnrecordedVolumes};
 use skep_client::{delete, escape, get, get_bytes, post, with_registry_auth};
+use skep_host::say_error;
 use skep_model::api::images::ImageStatus;
 use skep_model::api::secrets::{ContentRequest, ContentResponse};
+use skep_model::api::volumes::VolumeList;
 use skep_model::{PayloadKind, PayloadSpec, ServiceSpec};
 
 use crate::core::image::Distribution;
+use crate::core::project::Project;
 use crate::core::stack::{NAMESPACE_LABEL, NetworkRequest, Stack};
 use crate::core::swarm::{Payload, Service, Swarm, Task};
 
@@ -38,19 +41,30 @@ struct Accepted {
     warnings: Option<Vec<String>>,
 }
 
-/// Reads the swarm. `has_volumes` says whether every node must be asked for its volumes.
-pub async fn read_swarm(stack: &str, has_volumes: bool) -> anyhow::Result<Swarm> {
+/// Reads the swarm. If the project has volumes, every node is asked for its volumes.
+pub async fn read_swarm(project: &Project) -> anyhow::Result<Swarm> {
     let mut swarm = Swarm {
-        services: services(stack).await?,
+        services: services(&project.name).await?,
         node: get::<Info>("/info").await?.name,
         networks: get("/networks").await?,
         secrets: get("/secrets").await?,
         configs: get("/configs").await?,
-        volumes: match has_volumes {
-            true => unrecorded_volumes().await?,
-            false => UnrecordedVolumes::default(),
+        volumes: match project.volumes.is_empty() {
+            true => UnrecordedVolumes::default(),
+            false => unrecorded_volumes().await?,
         },
+        found_volumes: BTreeSet::new(),
     };
+    let has_new_volume = project
+        .volumes
+        .values()
+        .any(|volume| !swarm.is_mounted(&volume.name));
+    // This request is slow, because the nodes measure their volumes.
+    if has_new_volume && !swarm.volumes.unreachable.is_empty() {
+        say_error!("Listing the volumes of all nodes");
+        let list: VolumeList = get("/skep/volumes").await?;
+        swarm.found_volumes = list.volumes.into_iter().map(|volume| volume.name).collect();
+    }
     swarm.replace_ids();
     Ok(swarm)
 }

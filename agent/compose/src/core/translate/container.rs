@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 use skep_orchestrator::devices::LABEL as DEVICES_LABEL;
+use skep_orchestrator::template::spec::expand_with_placeholders;
 
 use super::context::Context;
+use super::dependencies::is_awaited;
 use crate::core::project::{self, Device, DeviceRequest, Healthcheck, Service};
 
 const ALL_CAPABILITIES: &str = "ALL";
@@ -45,7 +47,11 @@ pub fn translate(cx: &mut Context, image: String) -> ContainerSpec {
         open_stdin: service.stdin_open,
         read_only: service.read_only,
         stop_grace_period: service.stop_grace_period.map(|period| period.0),
-        healthcheck: service.healthcheck.as_ref().map(healthcheck),
+        healthcheck: match &service.healthcheck {
+            Some(check) => Some(healthcheck(check)),
+            // The image's check is usually for its server, so the swarm would kill a migration as unhealthy.
+            None => is_awaited(cx).then(disabled_healthcheck),
+        },
         hosts: hosts(cx),
         dns: Some(dns).filter(|dns| !json::is_empty(dns)),
         sysctls: service.sysctls.clone(),
@@ -80,6 +86,23 @@ fn environment(service: &Service) -> Vec<String> {
     let mut entries: Vec<String> = entries.collect();
     entries.sort();
     entries
+}
+
+/// Escapes the values that are not valid templates, so that the container gets them unchanged. The service's
+/// labels must be complete, because templates can use them.
+pub fn escape_environment(spec: &mut ServiceSpec) {
+    let mut probe = ServiceSpec {
+        labels: spec.labels.clone(),
+        ..ServiceSpec::default()
+    };
+    for variable in &mut spec.task.container.env {
+        probe.task.container.env = vec![variable.clone()];
+        if expand_with_placeholders(&probe).is_err()
+            && let Some((name, value)) = variable.split_once('=')
+        {
+            *variable = format!("{name}={}", value.replace("{{", r#"{{"{{"}}"#));
+        }
+    }
 }
 
 fn hosts(cx: &Context) -> Vec<String> {
@@ -128,12 +151,16 @@ fn privileges(cx: &mut Context) -> Privileges {
     privileges
 }
 
+fn disabled_healthcheck() -> HealthConfig {
+    HealthConfig {
+        test: vec!["NONE".to_string()],
+        ..HealthConfig::default()
+    }
+}
+
 fn healthcheck(check: &Healthcheck) -> HealthConfig {
     if check.disable {
-        return HealthConfig {
-            test: vec!["NONE".to_string()],
-            ..HealthConfig::default()
-        };
+        return disabled_healthcheck();
     }
     HealthConfig {
         test: check.test.clone(),

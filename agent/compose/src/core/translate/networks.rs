@@ -1,8 +1,10 @@
 //! Translates a service's networks and published ports. Compose's bridge networks become overlays.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use skep_model::*;
+use skep_orchestrator::network::policy::{ISOLATE_LABEL, PROXY_LABEL};
 
 use super::context::Context;
 use crate::core::project::{self, Port};
@@ -90,7 +92,7 @@ fn require(cx: &mut Context, network: &project::Network) -> Result<(), String> {
             Some(option) => Err(format!(
                 "{name} exists, and its {option} cannot change. Rename the network, or remove the stack first"
             )),
-            None => Ok(()),
+            None => check_isolation(found, &network.labels),
         },
         (None, true) => Err(format!(
             "run 'docker network create --driver overlay {name}' first"
@@ -160,6 +162,37 @@ fn changed_option(found: &swarm::Network, request: &NetworkRequest) -> Option<&'
         ),
     ];
     checks.into_iter().find(|(_, is_met)| !is_met).map(|(key, _)| key)
+}
+
+/// Compares only the labels that the file sets, so that the result of `skep net isolate` otherwise stays.
+fn check_isolation(found: &swarm::Network, labels: &Labels) -> Result<(), String> {
+    let live = found.labels.clone().unwrap_or_default();
+    let live_mode = live.get(ISOLATE_LABEL).map_or("off", String::as_str);
+    let mode = match labels.get(ISOLATE_LABEL) {
+        Some(mode) => mode.as_str(),
+        // Proxies have no effect without isolation.
+        None if live_mode == "off" && labels.contains_key(PROXY_LABEL) => "on",
+        None => live_mode,
+    };
+    let wanted = proxies(labels).filter(|_| mode != "off");
+    let live_proxies = proxies(&live).unwrap_or_default();
+    if mode == live_mode && wanted.as_ref().is_none_or(|names| *names == live_proxies) {
+        return Ok(());
+    }
+    let options = match wanted {
+        None => String::new(),
+        Some(names) if names.is_empty() => " --no-proxy".to_string(),
+        Some(names) => format!(" --proxy {}", Vec::from_iter(names).join(" --proxy ")),
+    };
+    let name = &found.name;
+    Err(format!(
+        "{name} exists, and its isolation differs from the file. Run 'skep net isolate {name} {mode}{options}'"
+    ))
+}
+
+fn proxies(labels: &Labels) -> Option<BTreeSet<&str>> {
+    let names = labels.get(PROXY_LABEL)?.split(',').map(str::trim);
+    Some(names.filter(|name| !name.is_empty()).collect())
 }
 
 pub fn ports(cx: &mut Context) -> Vec<PortConfig> {

@@ -25,6 +25,11 @@ pub fn pin(cx: &mut Context, spec: &mut ServiceSpec) -> Option<String> {
         .iter()
         .filter(|mount| is_local_volume(mount));
     let names: Vec<&str> = mounts.map(|mount| mount.source.as_str()).collect();
+    let placement = spec.task.placement.as_ref();
+    let is_constrained = placement.is_some_and(|placement| !placement.constraints.is_empty());
+    for name in &names {
+        check_lookup(cx, name, is_constrained);
+    }
     let mut nodes: BTreeSet<&str> = names.iter().filter_map(|name| node_of(cx, name)).collect();
     let node = nodes.pop_first()?;
     if let Some(other) = nodes
@@ -39,14 +44,33 @@ pub fn pin(cx: &mut Context, spec: &mut ServiceSpec) -> Option<String> {
     pin_to(spec, node)
 }
 
+/// Reports a volume that may be on a node that did not respond.
+fn check_lookup(cx: &mut Context, name: &str, is_constrained: bool) {
+    let swarm = cx.swarm;
+    let is_known = swarm.is_mounted(name)
+        || swarm.found_volumes.contains(name)
+        || swarm.volumes.volumes.iter().any(|volume| volume.name == name);
+    if is_known || swarm.volumes.unreachable.is_empty() {
+        return;
+    }
+    let nodes = swarm.volumes.unreachable.join(", ");
+    let text = format!("cannot check whether {name} exists on {nodes}");
+    if is_constrained {
+        cx.warn("volumes", text);
+    } else {
+        let advice =
+            "Bring the nodes back or remove them, or choose a node with deploy.placement.constraints";
+        cx.error(
+            "volumes",
+            format!("{text}, so the service could start without its data. {advice}"),
+        );
+    }
+}
+
 /// Returns the node with the data of a volume that the swarm does not know yet.
 fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
     let swarm = cx.swarm;
-    let mut mounts = swarm
-        .services
-        .iter()
-        .flat_map(|service| &service.spec.task.container.mounts);
-    let is_deployed = mounts.any(|mount| mount.source == name);
+    let is_deployed = swarm.is_mounted(name);
     let found = swarm.volumes.volumes.iter();
     let found = found.filter(|volume| volume.name == name && !volume.labels.contains_key(NAMESPACE_LABEL));
     let found: Vec<&UnrecordedVolume> = found.collect();
@@ -54,14 +78,6 @@ fn node_of<'a>(cx: &mut Context<'a>, name: &str) -> Option<&'a str> {
     let is_placed = !cx.service.deploy.placement.constraints.is_empty()
         || is_deployed && cx.existing.is_some_and(|spec| pinned_node(spec).is_none());
     let volume = match found[..] {
-        [] if !is_deployed && !swarm.volumes.unreachable.is_empty() => {
-            let nodes = swarm.volumes.unreachable.join(", ");
-            cx.warn(
-                "volumes",
-                format!("cannot check whether {name} exists on {nodes}"),
-            );
-            return None;
-        }
         // The service has its place already, and one of its tasks may have created the volume.
         [only] if !is_composed(only) && is_placed => return None,
         [only] => only,
