@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Writes the deny list for the network reconciler.
 #[derive(Debug, Default)]
 pub struct DenyListWriter {
-    /// What the eBPF maps hold. `None` if that is unknown: at the start, and after an error.
+    /// The rules in the eBPF maps. `None` if they are unknown: at the start, and after an error.
     pub maps: Option<DenyRules>,
     /// The desired firewall table. `None` until the first update of the network.
     pub table: watch::Sender<Option<DenyTable>>,

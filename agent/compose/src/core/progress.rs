@@ -14,7 +14,7 @@ use super::swarm::{Service, Task};
 const MONITOR_PERIOD: Duration = Duration::from_secs(5);
 /// How many failures in one slot end a deployment. Many programs exit until their database is up.
 const MAX_FAILURES: usize = 5;
-/// The same limit for tasks that could not even start, for example because their image is missing.
+/// How many rejected tasks in one slot end a deployment. A missing image is a typical cause.
 const MAX_REJECTIONS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,4 +1,4 @@
-//! What a deployment reads from the swarm: the fields that it needs from the Docker API's responses.
+//! The fields of Docker API responses that a deployment reads.
 
 use std::collections::BTreeSet;
 

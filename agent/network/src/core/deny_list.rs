@@ -101,7 +101,7 @@ impl DenyTable {
     }
 }
 
-/// What the kernel's table holds.
+/// The contents of the firewall table in the kernel.
 #[derive(Debug)]
 pub struct InstalledTable {
     /// One of [`TABLES`].

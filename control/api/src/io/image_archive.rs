@@ -20,7 +20,7 @@ const MANIFEST: &str = "manifest.json";
 const MAX_JSON_SIZE: u64 = 8 << 20;
 const MAX_ENTRIES: usize = 4096;
 
-/// What an archive contains, by path.
+/// The contents of an image archive, by path.
 #[derive(Default)]
 struct Contents {
     json: BTreeMap<PathBuf, Vec<u8>>,
