@@ -54,13 +54,17 @@ pub struct Session {
     pub ended_unix_ms: u128,
     /// The client's port.
     pub port: u16,
+    /// The number of requests. For UDP, the difference to `exchanges` is the number of lost datagrams.
+    pub requests: u64,
     pub exchanges: u64,
     pub bytes: u64,
-    /// The longest wait for a response, or for the next bytes of a stream.
+    /// The longest wait for a response, or for the next bytes of a stream. Excludes `client_stalled_ms`.
     pub longest_gap_ms: u64,
     pub gap_began_unix_ms: u128,
     /// The number of responses from another server than the first. Only UDP sessions can have them.
     pub changed: u64,
+    /// The total time for which the client process got no CPU.
+    pub client_stalled_ms: u64,
 }
 
 /// Running sessions. They end on drop.
@@ -422,7 +426,7 @@ mod tests {
 
     #[test]
     fn a_sessions_line_is_read() {
-        let line = r#"{"kind":"stream","n":0,"ok":false,"error":"reset","task":"abc","opened_unix_ms":1,"ended_unix_ms":2,"port":3,"exchanges":4,"bytes":5,"longest_gap_ms":6,"gap_began_unix_ms":7,"changed":0,"reconnects":0}"#;
+        let line = r#"{"kind":"stream","n":0,"ok":false,"error":"reset","task":"abc","opened_unix_ms":1,"ended_unix_ms":2,"port":3,"requests":4,"exchanges":4,"bytes":5,"longest_gap_ms":6,"gap_began_unix_ms":7,"changed":0,"client_stalled_ms":0}"#;
         let session: Session = parse(line).unwrap();
         assert_eq!(
             (session.kind, session.error.as_str(), session.longest_gap_ms),

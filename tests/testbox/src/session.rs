@@ -2,6 +2,7 @@
 //! One thread serves all connections, so a thousand idle ones cost nothing. `session/flow.rs` defines what a
 //! single connection sends and expects.
 
+mod clock;
 mod flow;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use crate::arguments::Arguments;
 use crate::json;
 use crate::resolve::parse_address;
+use clock::Clock;
 use flow::{Flow, Kind, Options};
 
 /// Opens `--count` sessions, says `{"event":"open",...}`, keeps them for `--seconds` (or until SIGTERM) and
@@ -39,11 +41,11 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
     );
     // The time spent on opening the other sessions is no gap.
     flows.iter_mut().for_each(|flow| flow.begin(Instant::now()));
-    run_flows(&mut flows, &options, |_| {
+    let stalled = run_flows(&mut flows, &options, |_| {
         begin.elapsed() >= length || stop.load(Ordering::Relaxed)
     })?;
     for flow in &flows {
-        print(flow, options.kind);
+        print(flow, options.kind, stalled);
     }
     Ok(())
 }
@@ -64,15 +66,17 @@ fn options(arguments: &Arguments<'_>) -> Result<Options, String> {
     })
 }
 
+/// Runs the flows until all have ended. Returns the time in which this process did not run.
 fn run_flows(
     flows: &mut [Flow],
     options: &Options,
     should_end: impl Fn(&[Flow]) -> bool,
-) -> Result<(), String> {
+) -> Result<Duration, String> {
+    let mut clock = Clock::new(4 * MAX_POLL_TIMEOUT);
     let mut end = None;
     let mut buffer = vec![0; 65536];
     loop {
-        let now = Instant::now();
+        let now = clock.now();
         if end.is_none() && should_end(flows) {
             end = Some(now);
         }
@@ -81,7 +85,7 @@ fn run_flows(
         }
         let living: Vec<&Flow> = flows.iter().filter(|flow| !flow.ended()).collect();
         if living.is_empty() {
-            return Ok(());
+            return Ok(clock.stalled());
         }
         let due = living.iter().filter_map(|flow| flow.due()).min();
         let pause = due.map_or(MAX_POLL_TIMEOUT, |due| {
@@ -90,7 +94,7 @@ fn run_flows(
         let ready = ready(&living, pause)?;
         let living = flows.iter_mut().filter(|flow| !flow.ended());
         for (flow, _) in living.zip(ready).filter(|(_, ready)| *ready) {
-            flow.read(&mut buffer, Instant::now(), end.is_some());
+            flow.read(&mut buffer, clock.now(), end.is_some());
         }
     }
 }
@@ -112,9 +116,9 @@ fn ready(flows: &[&Flow], pause: Duration) -> Result<Vec<bool>, String> {
 /// The longest wait: SIGTERM and the end of the time are noticed this late.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
-fn print(flow: &Flow, kind: Kind) {
+fn print(flow: &Flow, kind: Kind, stalled: Duration) {
     println!(
-        "{{\"kind\":\"{}\",\"n\":{},\"ok\":{},\"error\":\"{}\",\"task\":{},\"opened_unix_ms\":{},\"ended_unix_ms\":{},\"port\":{},\"exchanges\":{},\"bytes\":{},\"longest_gap_ms\":{},\"gap_began_unix_ms\":{},\"changed\":{},\"reconnects\":0}}",
+        "{{\"kind\":\"{}\",\"n\":{},\"ok\":{},\"error\":\"{}\",\"task\":{},\"opened_unix_ms\":{},\"ended_unix_ms\":{},\"port\":{},\"requests\":{},\"exchanges\":{},\"bytes\":{},\"longest_gap_ms\":{},\"gap_began_unix_ms\":{},\"changed\":{},\"client_stalled_ms\":{}}}",
         kind.name(),
         flow.number,
         flow.error.is_empty(),
@@ -123,11 +127,13 @@ fn print(flow: &Flow, kind: Kind) {
         flow.opened_unix_ms,
         flow.ended_unix_ms,
         flow.port,
+        flow.requests,
         flow.exchanges,
         flow.bytes,
         flow.gap.as_millis(),
         flow.gap_began_unix_ms,
         flow.changed,
+        stalled.as_millis(),
     );
 }
 

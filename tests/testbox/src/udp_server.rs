@@ -15,10 +15,15 @@ use nix::sys::socket::{
     SockaddrIn6, recvmsg, sendmsg, setsockopt, sockopt,
 };
 
+/// The wanted size of the receive buffer, in bytes. `net.core.rmem_max` limits it. A server that waits for a
+/// CPU must not drop requests, because the tests would blame the network.
+const RECEIVE_BUFFER: usize = 4 << 20;
+
 /// A socket that [`serve`] can serve.
 pub fn bind(port: u16) -> Result<UdpSocket, String> {
     let socket = UdpSocket::bind(("0.0.0.0", port)).map_err(|error| format!("bind UDP {port}: {error}"))?;
     setsockopt(&socket, sockopt::Ipv4PacketInfo, &true).map_err(|error| format!("IP_PKTINFO: {error}"))?;
+    setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER).map_err(|error| format!("SO_RCVBUF: {error}"))?;
     Ok(socket)
 }
 

@@ -103,22 +103,29 @@ pub fn ensure_survived(sessions: &[&Session]) -> Result<()> {
         sessions.len(),
         lost[0]
     );
-    let stalled = Vec::from_iter(
-        sessions
-            .iter()
-            .filter(|session| session.longest_gap_ms >= MAX_GAP_MS),
-    );
+    let stalled = Vec::from_iter(sessions.iter().filter(|session| is_stalled(session)));
+    let slow = sessions
+        .iter()
+        .filter(|session| session.longest_gap_ms >= MAX_GAP_MS / 10);
     ensure!(
         stalled.is_empty(),
-        "{} of {} sessions stalled, such as {:?}",
+        "{} of {} sessions stalled, such as {:?}; {} waited for a second or more",
         stalled.len(),
         sessions.len(),
-        stalled[0]
+        stalled[0],
+        slow.count()
     );
     for session in sessions {
         ensure!(session.changed == 0, "another task answered: {session:?}");
     }
     Ok(())
+}
+
+/// Whether the network has held up the session for long. A UDP session that got a response to every request
+/// has only waited for its server: all containers of a test share one CPU cgroup, and starve while many start.
+fn is_stalled(session: &Session) -> bool {
+    let is_lossless = session.kind == SessionKind::Udp && session.exchanges >= session.requests;
+    session.longest_gap_ms >= MAX_GAP_MS && !is_lossless
 }
 
 fn ended_at_once(sessions: &[&Session], kind: SessionKind, killed_ms: u128) -> Result<()> {

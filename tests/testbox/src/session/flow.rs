@@ -69,6 +69,8 @@ pub struct Flow {
     pub ended_unix_ms: u128,
     /// The client's port.
     pub port: u16,
+    /// The number of requests, including retransmitted datagrams.
+    pub requests: u64,
     pub exchanges: u64,
     pub bytes: u64,
     /// The longest wait for a response, or for the next bytes of a stream.
@@ -110,6 +112,7 @@ impl Flow {
             opened_unix_ms: unix_ms(),
             ended_unix_ms: 0,
             port: 0,
+            requests: 0,
             exchanges: 0,
             bytes: 0,
             gap: Duration::ZERO,
@@ -125,7 +128,7 @@ impl Flow {
             next_line: 0,
         };
         if let Err(error) = flow.open_transport(options) {
-            flow.end(failure(&error));
+            flow.end(failure(&error), Instant::now());
         }
         flow
     }
@@ -192,7 +195,7 @@ impl Flow {
     /// Sends what is due. `end` is the time since which the session only waits for its last exchange.
     pub fn act(&mut self, now: Instant, end: Option<Instant>, options: &Options) {
         if end.is_some_and(|end| now >= end + options.grace) {
-            return self.end("timeout");
+            return self.end("timeout", now);
         }
         let last_word = end.is_some() && self.needs_final_request();
         if last_word || self.due.is_some_and(|due| now >= due) {
@@ -210,6 +213,7 @@ impl Flow {
 
     fn send_request(&mut self, now: Instant) {
         self.waiting.get_or_insert(now);
+        self.requests += 1;
         let question = format!("{}\n", self.exchanges);
         let result = match &mut self.wire {
             Some(Transport::Tcp(stream)) => stream.write_all(question.as_bytes()),
@@ -221,7 +225,7 @@ impl Flow {
             self.due = Some(now + MIN_RETRANSMIT_TIMEOUT.max(RETRANSMIT_INTERVALS * self.interval));
         }
         if let Err(error) = result {
-            self.end(failure(&error));
+            self.end(failure(&error), now);
         }
     }
 
@@ -236,10 +240,10 @@ impl Flow {
             None => return,
         };
         match result {
-            Ok(0) => self.end("closed"),
+            Ok(0) => self.end("closed", now),
             Ok(length) => self.take(&buffer[..length], now, ending),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(error) => self.end(failure(&error)),
+            Err(error) => self.end(failure(&error), now),
         }
     }
 
@@ -258,7 +262,7 @@ impl Flow {
             _ => self.take_lines(bytes),
         };
         if !right {
-            return self.end("garbled");
+            return self.end("garbled", now);
         }
         if self.kind != Kind::Stream && !self.partial.is_empty() {
             return;
@@ -309,8 +313,8 @@ impl Flow {
         self.wire = None;
     }
 
-    fn end(&mut self, error: &'static str) {
-        self.progress(Instant::now());
+    fn end(&mut self, error: &'static str, now: Instant) {
+        self.progress(now);
         self.error = error;
         self.finish();
     }
