@@ -13,10 +13,11 @@
 //! - On disk: [`store_encryption`] (encryption), [`log`] (log and vote), [`state_machine`] (the state and its
 //!   snapshot), [`store`] (opens them all), [`restored_store`] (the store of a restored backup),
 //!   [`snapshots`] (when to take a snapshot).
-//! - Between managers: [`network`] sends requests, [`handlers`] handles them. [`leader_lease`] and
-//!   [`election`] (elections), [`heartbeat_rounds`] (counts heartbeat responses), [`request_ids`],
-//!   [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's progress), [`health`]
-//!   (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all addresses have changed).
+//! - Between managers: [`network`] sends requests, [`handlers`] handles them. [`append_limit`],
+//!   [`leader_lease`] and [`election`] (elections), [`heartbeat_rounds`] (counts heartbeat responses),
+//!   [`request_ids`], [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's
+//!   progress), [`health`] (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all addresses
+//!   have changed).
 //! - Detecting disk rollbacks: [`lineage`] (which leader wrote what), [`high_water_mark`] (the newest entry
 //!   known to be committed), [`history`] (combines these two), [`confirmed_entries`] (what each member
 //!   confirmed to this leader), [`rollback_detection`] (queries the other managers), [`admission`] (filters
@@ -24,6 +25,7 @@
 //! - For the simulation: [`inspector`].
 
 pub mod admission;
+pub mod append_limit;
 pub mod audit;
 pub mod batch;
 pub mod batcher;

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::append_limit::AppendLimit;
 use super::confirmed_entries::ConfirmedEntries;
 use super::record::*;
 use super::types::*;
@@ -40,8 +41,6 @@ const SNAPSHOT_CHUNK_SIZE: usize = 64 << 10;
 /// An append of up to this many bytes is sent without first checking whether the member already has the
 /// entries.
 const SMALL_APPEND_BYTES: u64 = 16 << 10;
-/// Max bytes of the first append to a member with an empty log. The slowest supported link needs one second.
-const FIRST_APPEND_BYTES: u64 = 64 << 10;
 /// Timeout for a call without payload. It is generous because the member's disk may be busy.
 const BASE_RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum throughput that a member must sustain, in bytes per second.
@@ -266,10 +265,7 @@ pub struct Connection {
     /// Whether the leader has found where the member's log ends. From then on, the member needs every entry
     /// that is sent.
     found_log_end: bool,
-    /// Max bytes of the next append. The limit starts low for a member with an empty log, and doubles after
-    /// each append that it has shortened. Only confirmed appends count as progress, so a join over a slow link
-    /// would otherwise stay at 0 % for a long time.
-    append_limit: u64,
+    append_limit: AppendLimit,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Arc<Peers> {
@@ -281,7 +277,7 @@ impl RaftNetworkFactory<TypeConfig> for Arc<Peers> {
             target,
             member: node.clone(),
             found_log_end: false,
-            append_limit: u64::MAX,
+            append_limit: AppendLimit::NONE,
         }
     }
 }
@@ -300,16 +296,6 @@ fn rpc_error<E: std::error::Error>(status: &Status) -> RpcError<E> {
 /// Returns the timeout for a call that carries `bytes` of payload.
 pub fn rpc_timeout(bytes: u64) -> Duration {
     BASE_RPC_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
-}
-
-/// Returns the first entries that fit into `limit` bytes. The first entry is always included.
-fn first_entries(entries: &[LogEntry], limit: u64) -> &[LogEntry] {
-    let mut total = 0;
-    let excess = entries.iter().position(|entry| {
-        total += entry_bytes(entry);
-        total > limit
-    });
-    excess.map_or(entries, |index| &entries[..index.max(1)])
 }
 
 impl Connection {
@@ -401,12 +387,16 @@ impl RaftNetwork<TypeConfig> for Connection {
             }
         }
         if rpc.prev_log_id.is_none() && !rpc.entries.is_empty() {
-            self.append_limit = FIRST_APPEND_BYTES;
+            self.append_limit.restart();
         }
-        let entries = first_entries(&rpc.entries, self.append_limit);
-        match self.append(&rpc, rpc.prev_log_id, entries).await? {
+        let entries = &rpc.entries[..self.append_limit.count(rpc.entries.iter().map(entry_bytes))];
+        let response = self.append(&rpc, rpc.prev_log_id, entries).await;
+        if let Err(RPCError::Network(_)) = response {
+            self.append_limit.restart();
+        }
+        match response? {
             AppendEntriesResponse::Success if entries.len() < rpc.entries.len() => {
-                self.append_limit = self.append_limit.saturating_mul(2);
+                self.append_limit.grow();
                 let last = entries.last().map(|entry| entry.log_id);
                 Ok(AppendEntriesResponse::PartialSuccess(last))
             }

@@ -1,0 +1,61 @@
+//! Limits the size of the next append to one member, like TCP's slow start. Only confirmed appends count as
+//! progress, so a member behind a slow link needs small ones.
+
+/// The limit after a restart, in bytes. The slowest supported link needs one second for it.
+const INITIAL_BYTES: u64 = 64 << 10;
+
+#[derive(Clone, Copy, Debug)]
+pub struct AppendLimit(u64);
+
+impl AppendLimit {
+    pub const NONE: AppendLimit = AppendLimit(u64::MAX);
+
+    /// Starts with small appends. Call this for an empty log, so that a join shows progress. Also call it
+    /// after a timeout, because every retry of the same append would time out, too.
+    pub fn restart(&mut self) {
+        self.0 = INITIAL_BYTES;
+    }
+
+    /// Doubles the limit. Call this when the member has confirmed an append that the limit shortened.
+    pub fn grow(&mut self) {
+        self.0 = self.0.saturating_mul(2);
+    }
+
+    /// Returns how many entries of these sizes, in bytes, the next append takes. It always takes the first.
+    pub fn count(self, sizes: impl IntoIterator<Item = u64>) -> usize {
+        let totals = sizes.into_iter().scan(0, |total, size| {
+            *total += size;
+            Some(*total)
+        });
+        let taken = totals.enumerate();
+        taken
+            .take_while(|(index, total)| *index == 0 || *total <= self.0)
+            .count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_doubles_and_restarts() {
+        let sizes = [20_000; 50];
+        let mut limit = AppendLimit::NONE;
+        assert_eq!(limit.count(sizes), 50);
+        limit.restart();
+        assert_eq!(limit.count(sizes), 3);
+        limit.grow();
+        assert_eq!(limit.count(sizes), 6);
+        limit.restart();
+        assert_eq!(limit.count(sizes), 3);
+    }
+
+    #[test]
+    fn an_entry_above_the_limit_is_sent_alone() {
+        let mut limit = AppendLimit::NONE;
+        limit.restart();
+        assert_eq!(limit.count([1 << 20, 1]), 1);
+        assert_eq!(limit.count([]), 0);
+    }
+}
