@@ -447,6 +447,7 @@ impl NetworkReconciler {
             open_bridges: bridges.reachable(&snapshot, &uplinks),
             mesh_address: MESH_ADDRESS,
             node_address: source.unwrap_or(Ipv4Addr::LOCALHOST),
+            node_index: self.config.self_index,
             data_path_port: self.config.data_path_port,
             public_address: peer_addresses::translated_address(
                 &desired.assignments,

@@ -22,6 +22,10 @@ pub const POLICY_PROTECTED: u32 = 8;
 /// conntrack confirms that it is a reply. The data plane cannot decide this, because requests to host-mode
 /// ports bypass it.
 pub const REPLY_ONLY_MARK: u32 = 0x736b_0072;
+/// The packet mark of a [`Workload::CONFINED`] container's packet to a node or a floating IP. If the port is
+/// published, the node's firewall gives the connection a source address that no node has. The container
+/// would otherwise pass the gateway's allow lists with its node's address.
+pub const CONFINED_MARK: u32 = 0x736b_0063;
 
 /// The value of `WORKLOADS`: who owns an endpoint, and which rules apply to it. The key is that of
 /// `ENDPOINTS`. On a network with policy, every container's endpoint has an entry.

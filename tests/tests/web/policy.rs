@@ -3,6 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
+use skep_tests::client::Reply;
 use skep_tests::flows::FlowStream;
 use skep_tests::network::{CLIENT_ADDRESS, OUTSIDE_ADDRESS};
 use skep_tests::suite::Test;
@@ -118,6 +119,10 @@ impl<'a> Stacks<'a> {
 
     /// Sends one request, and returns its error. The error is empty on success.
     fn get(&self, from: &TaskContainer, target: &str) -> Result<String> {
+        Ok(self.request(from, target)?.error)
+    }
+
+    fn request(&self, from: &TaskContainer, target: &str) -> Result<Reply> {
         let url = format!("http://{target}/");
         let get = [
             "exec",
@@ -130,10 +135,9 @@ impl<'a> Stacks<'a> {
         ];
         // The Engine's socket also works while the agent is down.
         let output = self.fixture.node(from.node).engine(&get)?;
-        Ok(client::replies(&output)?
+        client::replies(&output)?
             .pop()
-            .with_context(|| output.to_string())?
-            .error)
+            .with_context(|| output.to_string())
     }
 
     fn assert_allowed(&self, from: &TaskContainer, target: &str) -> Result<()> {
@@ -218,13 +222,31 @@ impl<'a> Stacks<'a> {
         self.assert_allowed(web, "shop_db")?;
         self.assert_allowed(proxy, "shop_db")?;
         self.assert_refused(blog, &self.address(proxy, NETWORK)?)?;
-        self.assert_allowed(blog, &self.published(3, WEB_PORT))?;
+        self.assert_published_ports_see(blog, "198.18.")?;
         self.fixture.wait_for(SITE, 200)?;
         self.assert_client_reaches(2, DB_PORT)?;
 
         self.skep(&format!("net isolate {NETWORK} off"))?;
         ways.iter().try_for_each(|way| self.assert_allowed(blog, way))?;
+        let node = self.fixture.node(blog.node).address();
+        self.assert_published_ports_see(blog, &node.to_string())?;
         self.skep(&format!("net isolate {NETWORK}")).map(drop)
+    }
+
+    /// Checks the start of the client address that a published port sees, through the container's own node
+    /// and through another. The gateway is behind such ports, and applies its allow lists to that address.
+    fn assert_published_ports_see(&self, from: &TaskContainer, prefix: &str) -> Result<()> {
+        for node in [from.node, 3] {
+            let seen = self
+                .request(from, &self.published(node, WEB_PORT))?
+                .server_info()?
+                .client;
+            ensure!(
+                seen.starts_with(prefix),
+                "through node {node}, the client is {seen}"
+            );
+        }
+        Ok(())
     }
 
     fn assert_client_reaches(&self, node: usize, port: u16) -> Result<()> {

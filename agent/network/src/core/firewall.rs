@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use skep_ebpf_loader::{
-    GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, REPLY_ONLY_MARK, Tables, placeholders,
-    published,
+    CONFINED_MARK, GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, REPLY_ONLY_MARK, Tables,
+    placeholders, published,
 };
 
 use crate::core::bridges::first_alias;
@@ -40,6 +40,7 @@ pub struct FirewallInputs<'a> {
     pub mesh_address: Ipv4Addr,
     /// The source address of the node's own connections to published ports.
     pub node_address: Ipv4Addr,
+    pub node_index: u32,
     /// UDP port of the VXLAN device.
     pub data_path_port: u16,
     /// The node's advertised address, if the node is behind one-to-one NAT.
@@ -101,13 +102,15 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 /// - No container reaches the node's loopback, and no other host reaches a port that is published there.
 /// - Connections into an overlay can be opened from outside only through a published port.
 /// - A container with egress rules can only reply on its host-mode ports (see [`REPLY_ONLY_MARK`]).
+/// - A container with network rules reaches published ports as an outside client (see [`confined_chains`]).
 /// - VXLAN packets between nodes bypass conntrack, which would take more time than the VXLAN device itself.
 /// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
 /// - No container reaches another node's VXLAN device. The container's packets would have this node's address
 ///   as their source, and nodes recognise each other by that address alone.
 pub fn script(inputs: &FirewallInputs<'_>) -> String {
-    let to_mesh = dedicated_rules(inputs) + &mesh_rules(inputs, TO_HOST);
-    let placeholders = format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS));
+    let to_mesh =
+        dedicated_rules(inputs) + &mesh_rules(inputs, TO_HOST) + &mesh_rules(inputs, &is_confined());
+    let placeholders = placeholder_range();
     let to_containers = port_rules(inputs, TO_HOST, |local| local.address);
     let to_aliases = port_rules(inputs, TO_HOST, |local| alias_of(inputs, local));
     let gwbridge = inputs
@@ -131,6 +134,7 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let data_path_port = inputs.data_path_port;
     let limits = &inputs.extra_chains;
     let hairpin = hairpin_chains(inputs, &open);
+    let confined = confined_chains(inputs);
     format!(
         "table inet {TABLE}
 delete table inet {TABLE}
@@ -152,7 +156,7 @@ table inet {TABLE} {{
 \t\ttype filter hook output priority raw; policy accept;
 \t\tudp dport {data_path_port} notrack
 \t}}
-{limits}{hairpin}\tchain skep_local_clients {{
+{limits}{hairpin}{confined}\tchain skep_local_clients {{
 {to_aliases}\t}}
 {gwbridge}\tchain skep_prerouting {{
 \t\ttype nat hook prerouting priority dstnat; policy accept;
@@ -196,6 +200,47 @@ table inet {TABLE} {{
 }}
 "
     )
+}
+
+/// Matches the packets of a container with network rules to a node or a floating IP.
+fn is_confined() -> String {
+    format!("meta mark {CONFINED_MARK:#x}")
+}
+
+/// Returns the chains that keep a container with network rules from reaching published ports with its node's
+/// address. Its connections enter the mesh on this node, whichever node it dials, and get the source
+/// [`confined_source`]. That translation exists only for IPv4, so IPv6 connections are refused.
+fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
+    let is_confined = is_confined();
+    let source = confined_source(inputs.node_index);
+    let mesh = inputs.mesh_address;
+    let placeholders = placeholder_range();
+    let refusals: String = port_matches(inputs)
+        .map(|ports| format!("\t\t{is_confined} meta nfproto ipv6 {ports} ct state new counter reject\n"))
+        .collect();
+    format!(
+        "\tchain skep_confined_source {{
+\t\ttype nat hook postrouting priority srcnat - 3; policy accept;
+\t\t{is_confined} oifname \"{HOST_NAME}\" ip daddr {{ {mesh}, {placeholders} }} snat ip to {source}
+\t}}
+\tchain skep_confined_ipv6 {{
+\t\ttype filter hook forward priority filter - 1; policy accept;
+{refusals}\t}}
+"
+    )
+}
+
+/// The address with which a node's containers with network rules reach published ports. It is in
+/// 198.18.0.0/15, which is reserved (RFC 2544) but not private, so a list of private ranges does not admit
+/// it. Each node has its own address, because the mesh tells flows apart by their source.
+fn confined_source(node_index: u32) -> Ipv4Addr {
+    const FIRST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+    const COUNT: u32 = 1 << 17;
+    Ipv4Addr::from_bits(FIRST.to_bits() + node_index % COUNT)
+}
+
+fn placeholder_range() -> String {
+    format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS))
 }
 
 /// Returns the SNAT rule for connections from containers on Docker's bridges to `docker run -p` ports.
@@ -271,22 +316,22 @@ fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
 
 /// Rules for the swarm's published ports on the addresses that `destination` matches.
 fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
-    let mut rules = String::new();
-    for protocol in [Protocol::Tcp, Protocol::Udp] {
+    let mesh = inputs.mesh_address;
+    port_matches(inputs)
+        .map(|ports| {
+            format!("\t\tmeta nfproto ipv4 ip daddr != {mesh} {destination} {ports} dnat ip to {mesh}\n")
+        })
+        .collect()
+}
+
+/// Returns the expressions that match the swarm's published ports, one for each protocol in use.
+fn port_matches(inputs: &FirewallInputs<'_>) -> impl Iterator<Item = String> {
+    [Protocol::Tcp, Protocol::Udp].into_iter().filter_map(|protocol| {
         let ports = inputs.ports.iter().filter(|port| port.protocol == protocol);
         let numbers = ranges(ports.map(|port| port.number));
-        if numbers.is_empty() {
-            continue;
-        }
         let name = protocol_name(protocol);
-        let list = numbers.join(", ");
-        let mesh = inputs.mesh_address;
-        let rule = format!(
-            "\t\tmeta nfproto ipv4 ip daddr != {mesh} {destination} {name} dport {{ {list} }} dnat ip to {mesh}\n"
-        );
-        rules.push_str(&rule);
-    }
-    rules
+        (!numbers.is_empty()).then(|| format!("{name} dport {{ {} }}", numbers.join(", ")))
+    })
 }
 
 /// Returns the chains for traffic between the host and its containers' alias addresses on `docker_gwbridge`.
@@ -522,22 +567,20 @@ mod tests {
             open_bridges: BTreeSet::new(),
             mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
+            node_index: 1,
             data_path_port: 4789,
             public_address: None,
             extra_chains: String::new(),
         };
         let script = script(&inputs);
-        assert_eq!(
-            script
-                .matches("tcp dport { 80, 8080 } dnat ip to 169.254.1.1")
-                .count(),
-            1
-        );
-        assert_eq!(
-            script.matches("udp dport { 53 } dnat ip to 169.254.1.1").count(),
-            1
-        );
+        for destination in [TO_HOST, &is_confined()] {
+            for ports in ["tcp dport { 80, 8080 }", "udp dport { 53 }"] {
+                let rule = format!("{destination} {ports} dnat ip to 169.254.1.1");
+                assert_eq!(script.matches(&rule).count(), 1, "{rule}");
+            }
+        }
         assert!(script.contains("snat ip to 192.0.2.1"));
+        assert!(script.contains("snat ip to 198.18.0.1"));
     }
 
     #[test]
@@ -562,6 +605,7 @@ mod tests {
             open_bridges: BTreeSet::new(),
             mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
+            node_index: 1,
             data_path_port: 4789,
             public_address: None,
             extra_chains: String::new(),
@@ -625,6 +669,7 @@ mod tests {
             open_bridges: BTreeSet::new(),
             mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
+            node_index: 1,
             data_path_port: 4789,
             public_address: None,
             extra_chains: String::new(),

@@ -112,6 +112,7 @@ fn host_script() -> String {
         open_bridges: BTreeSet::from([LOOPBACK]),
         mesh_address: PLACEHOLDER,
         node_address: NODE,
+        node_index: 1,
         data_path_port: 4789,
         public_address: Some(INGRESS.into()),
         extra_chains: allow_lists::chain(&allow_list_tables()) + &source_ports::chains(&allow_list_tables()),

@@ -7,8 +7,9 @@
 use aya_ebpf::bindings::BPF_NOEXIST;
 use skep_ebpf_common::state::is_closed;
 use skep_ebpf_common::{
-    DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowValue, HostAliasValue, OWN_DEDICATED, POLICY_CONFINED,
-    POLICY_EGRESS, POLICY_PROTECTED, PublishedKey, REPLY_ONLY_MARK, RuleKey, SEEN, ViolationKey, Workload,
+    CONFINED_MARK, DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowValue, HostAliasValue, OWN_DEDICATED,
+    POLICY_CONFINED, POLICY_EGRESS, POLICY_PROTECTED, PublishedKey, REPLY_ONLY_MARK, RuleKey, SEEN,
+    ViolationKey, Workload,
 };
 use skep_ebpf_programs::headers::{
     FORM_ERROR, FORM_LATER_FRAGMENT, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
@@ -88,6 +89,12 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Code {
     if is_restricted_port(scratch) {
         rules::load_workloads(scratch, 0);
         return reject(scratch, DropReason::RestrictedPort as u32, SENDER);
+    }
+    if scratch.policy.flags & POLICY_CONFINED != 0
+        && rules::is_swarm_address(scratch, &destination_be.address())
+    {
+        // Every packet needs the mark, because conntrack also starts a connection from a forged ACK.
+        skb.set_mark(CONFINED_MARK);
     }
     if scratch.policy.flags & POLICY_EGRESS == 0 {
         return UNDECIDED;
