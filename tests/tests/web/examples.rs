@@ -32,6 +32,12 @@ const EXAMPLES: &[Example] = &[
         check: |fixture| check_job(fixture, "cron_report"),
     },
     Example {
+        file: "devices.yml",
+        stack: "media",
+        services: &[("media_jellyfin", 1)],
+        check: |fixture| check_device(fixture, "media_jellyfin"),
+    },
+    Example {
         file: "monitoring.yml",
         stack: "monitoring",
         services: &[("monitoring_grafana", 1), ("monitoring_prometheus", 1)],
@@ -109,6 +115,7 @@ const IMAGES: &[(&str, u16)] = &[
     ("adminer", 8080),
     ("coredns/coredns", 1053),
     ("grafana/grafana", 3000),
+    ("jellyfin/jellyfin", 8096),
     ("nginx:alpine", 80),
     ("postgres:17", 5432),
     ("prom/prometheus", 9090),
@@ -116,6 +123,9 @@ const IMAGES: &[(&str, u16)] = &[
     ("redis:7-alpine", 6379),
     ("traefik/whoami", 80),
 ];
+
+/// Stands in for a GPU. Containers do not get this device by default.
+const DEVICE: &str = "/dev/net/tun";
 
 /// The prerequisites that need Let's Encrypt, Cloudflare or S3. The fixture's gateway is already on.
 const SKIPPED_COMMANDS: &[&str] = &[
@@ -216,6 +226,7 @@ skep() {{ env -u DOCKER_HOST DOCKER_CONTEXT=default {} "$@"; }}
         .current_dir(workspace().join("examples"))
         .env_clear()
         .env("PATH", std::env::var_os("PATH").context("PATH is not set")?)
+        .env("DEVICE", DEVICE)
         .env("DOCKER_HOST", node.docker_host())
         .env("DOCKER_CONFIG", target_dir().join("docker-config"));
     command::run(&mut shell, DEFAULT_TIMEOUT)?.ok().map(drop)
@@ -278,6 +289,16 @@ fn check_peer(fixture: &Fixture, service: &str, url: &str) -> Result<()> {
     Ok(())
 }
 
+fn check_device(fixture: &Fixture, service: &str) -> Result<()> {
+    let tasks = swarm::containers(&fixture.cluster, service)?;
+    let task = tasks.first().context("no task runs")?;
+    let open = format!(": <{DEVICE}");
+    fixture
+        .node(task.node)
+        .docker_ok(&["exec", &task.id, "sh", "-c", &open])
+        .map(drop)
+}
+
 /// Checks that the job is scheduled, and that a run completes and writes a log.
 fn check_job(fixture: &Fixture, service: &str) -> Result<()> {
     let node = fixture.node(1);
@@ -303,6 +324,7 @@ fn clean_up(fixture: &Fixture) -> Result<()> {
         fixture.docker(&["stack", "rm", example.stack]).map(drop)
     })?;
     fixture.node(1).skep(&["metrics", "off"])?;
+    fixture.node(1).skep(&["ingress", "deny", "rm", "--all"])?;
     for example in EXAMPLES {
         for &(service, _) in example.services {
             swarm::wait_for_removal(&fixture.cluster, service, DEFAULT_TIMEOUT)?;
