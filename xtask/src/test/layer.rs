@@ -84,13 +84,13 @@ impl Job {
 pub type Lane = &'static [Layer];
 
 /// The order of the layers. The lanes of a stage run in parallel, because their tests mostly wait. `Unit`
-/// runs alone, because it fills all cores. `Ebpf` and `Smoke` come late in their lanes, because lint needs
-/// the CPU first in CI.
+/// runs alone, because it fills all cores. `Ebpf`, `Smoke` and `Machines` come late in their lanes, because
+/// lint needs the CPU first in CI.
 pub const STAGES: [&[Lane]; 3] = [
     &[&[Layer::Unit]],
     &[
         &[Layer::Swarm, Layer::Smoke],
-        &[Layer::Basics, Layer::Cluster, Layer::Web],
+        &[Layer::Basics, Layer::Cluster, Layer::Web, Layer::Machines],
         &[
             Layer::Pages,
             Layer::Oracle,
@@ -103,7 +103,7 @@ pub const STAGES: [&[Lane]; 3] = [
 ];
 
 /// These layers check whether and how long connections are interrupted. They run alone and last.
-pub const MEASURING: &[Lane] = &[&[Layer::Faults, Layer::Ingress, Layer::Machines]];
+pub const MEASURING: &[Lane] = &[&[Layer::Faults, Layer::Ingress]];
 
 impl Layer {
     /// The layers of `cargo xtask test`.
