@@ -4,6 +4,7 @@
 //! keepalived and others.
 
 mod agent;
+mod chart;
 pub mod command;
 pub mod control;
 pub mod data;

@@ -40,6 +40,17 @@ pub fn with_testbox(build: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     step::run_parallel(vec![Box::new(build), Box::new(|| testbox::build().map(drop))])
 }
 
+/// Builds another program of the workspace for a benchmark, and returns its path.
+pub fn tool(name: &str, release: bool) -> Result<PathBuf> {
+    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", name]);
+    if release {
+        cargo.arg("--release");
+    }
+    let what = format!("build {name}");
+    step::timed(&what, || step::compile(&what, &mut cargo))?;
+    Ok(binary(release).with_file_name(name))
+}
+
 pub fn binary(release: bool) -> PathBuf {
     skep_tests::target_dir().join(relative_path(release))
 }

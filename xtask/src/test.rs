@@ -175,7 +175,9 @@ fn build(layers: &[Layer], release: bool) -> Result<()> {
     }
     if layers.contains(&Layer::Smoke) {
         // A compiler beside the tests would make them time out.
-        bench::scale::build(true)?;
+        for program in [bench::scale::PROGRAM, bench::gateway::PINGORA_PEER] {
+            build_agent::tool(program, false)?;
+        }
     }
     Ok(())
 }

@@ -23,6 +23,11 @@ pub struct Agent {
 }
 
 impl Agent {
+    /// Whether the benchmark uses release builds.
+    pub fn is_release(&self) -> bool {
+        !self.debug && !self.smoke
+    }
+
     /// # Errors
     /// Fails if the build fails.
     pub fn binary(&self) -> Result<PathBuf> {
@@ -30,7 +35,7 @@ impl Agent {
             Some(agent) => Ok(std::path::absolute(agent)?),
             None => {
                 build_ebpf::run()?;
-                build_agent::for_nodes(!self.debug && !self.smoke)
+                build_agent::for_nodes(self.is_release())
             }
         }
     }

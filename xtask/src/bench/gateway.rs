@@ -1,6 +1,6 @@
-//! `cargo xtask bench gateway` and its options. The benchmark compares the gateway with HAProxy, nginx, Caddy
-//! and Traefik. It measures requests per CPU second, latency at half load, and memory. `gateway/workload.rs`
-//! defines the loads, and `gateway/report.rs` has the goals.
+//! `cargo xtask bench gateway` and its options. The benchmark compares the gateway with a minimal proxy on
+//! pingora, and with HAProxy, nginx, Caddy and Traefik. It measures requests per CPU second, latency at half
+//! load, and memory. `gateway/workload.rs` defines the loads, and `gateway/report.rs` has the goals.
 
 mod config;
 mod memory;
@@ -23,7 +23,10 @@ use super::agent::Agent;
 use super::keep_awake::KeepAwake;
 use super::statistics::{estimate_remaining, median};
 use crate::setup::{self, Purpose, require_root};
-use crate::step;
+use crate::{build_agent, step};
+
+/// The program of `tests/pingora-peer`.
+pub const PINGORA_PEER: &str = "skep-pingora-peer";
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
@@ -49,18 +52,20 @@ impl Options {
         self.only.is_empty() || self.only.iter().any(|pattern| figure.contains(pattern))
     }
 
-    fn peers(&self, notes: &mut Vec<String>) -> Peers {
+    fn peers(&self, notes: &mut Vec<String>) -> Result<Peers> {
         if self.alone {
-            return Peers::None;
+            return Ok(Peers::None);
         }
-        traefik::find_or_install(!self.agent.smoke)
-            .map(Peers::All)
-            .unwrap_or_else(|error| {
-                let note = format!("Traefik is left out: {error:#}.");
-                step::print_line(&note);
-                notes.push(note);
-                Peers::WithoutTraefik
-            })
+        let pingora = build_agent::tool(PINGORA_PEER, self.agent.is_release())?;
+        let traefik = traefik::find_or_install(!self.agent.smoke).inspect_err(|error| {
+            let note = format!("Traefik is left out: {error:#}.");
+            step::print_line(&note);
+            notes.push(note);
+        });
+        Ok(Peers::Some {
+            pingora,
+            traefik: traefik.ok(),
+        })
     }
 
     fn check(&self) -> Result<()> {
@@ -84,7 +89,7 @@ pub fn run(options: &Options) -> Result<()> {
     let binary = options.agent.binary()?;
     let mut rows = Vec::new();
     let mut notes = Vec::new();
-    let peers = options.peers(&mut notes);
+    let peers = options.peers(&mut notes)?;
     let testbed = step::timed(&format!("start {}", peers.names().join(", ")), || {
         Testbed::start(&binary, &peers, options.agent.smoke)
     })?;

@@ -7,7 +7,6 @@ mod comparison;
 mod flows_overhead;
 mod overlay;
 mod packet_cost;
-mod plot;
 mod report;
 mod runner;
 mod skep_only;
@@ -28,17 +27,18 @@ use super::statistics::estimate_remaining;
 use crate::setup::{self, Purpose, require_root};
 use crate::{build_ebpf, step};
 
-const QUICK_ROUNDS: u32 = 3;
-const QUICK_MS: u64 = 150;
+const QUICK_ROUNDS: u32 = 5;
+const QUICK_MS: u64 = 60;
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// The number of rounds. Each round measures every setup in turn.
-    #[arg(long, default_value_t = 10, default_value_if("smoke", "true", "1"), value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 21, default_value_if("smoke", "true", "1"), value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The duration of each measurement.
-    #[arg(long, default_value_t = 1000, default_value_if("smoke", "true", "20"), value_parser = clap::value_parser!(u64).range(20..=60_000))]
+    /// The duration of each measurement. It is short, because the speed of a shared machine changes within
+    /// seconds.
+    #[arg(long, default_value_t = 100, default_value_if("smoke", "true", "20"), value_parser = clap::value_parser!(u64).range(20..=60_000))]
     ms: u64,
     /// Measures everything within a few minutes, with less precision.
     #[arg(long, conflicts_with_all = ["rounds", "ms", "smoke"])]
@@ -57,8 +57,8 @@ impl Options {
 
     /// Rejects an `--only` pattern that matches no part, even if another pattern does.
     fn check(&self) -> Result<()> {
-        let contests = comparison::ALL.iter().map(|contest| contest.name);
-        let parts: Vec<&str> = contests
+        let comparisons = comparison::ALL.iter().map(|comparison| comparison.name);
+        let parts: Vec<&str> = comparisons
             .chain([skep_only::NAME, packet_cost::NAME, flows_overhead::NAME])
             .collect();
         for pattern in &self.only {
@@ -80,7 +80,7 @@ impl Options {
     }
 }
 
-/// Measures, prints tables, and writes target/bench/net.json and plots, also after an error.
+/// Measures, prints tables, and writes target/bench/net.json and charts, also after an error.
 pub fn run(options: &Options) -> Result<()> {
     options.check()?;
     require_root("measuring")?;
@@ -89,7 +89,7 @@ pub fn run(options: &Options) -> Result<()> {
     let binary = options.agent.binary()?;
     let comparisons: Vec<&'static Comparison> = comparison::ALL
         .iter()
-        .filter(|contest| options.is_selected(contest.name))
+        .filter(|comparison| options.is_selected(comparison.name))
         .collect();
     let mut results = Results::default();
     let result = measure(options, &comparisons, binary, &mut results);

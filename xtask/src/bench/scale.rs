@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 use super::goal::{self, Bound};
 use super::report::{Report, table};
 use super::statistics::Median;
-use crate::step;
+use crate::build_agent;
+
+pub const PROGRAM: &str = "skep-scale";
 
 /// The goals apply to a swarm of this many nodes.
 const GOAL_NODE_COUNT: u32 = 1000;
@@ -125,7 +127,10 @@ const ROWS: &[Row] = &[
 
 /// Measures, prints a table, and writes target/bench/scale.json, also after an error.
 pub fn run(options: &Options) -> Result<()> {
-    let program = options.program.clone().map_or_else(|| build(options.smoke), Ok)?;
+    let program = options
+        .program
+        .clone()
+        .map_or_else(|| build_agent::tool(PROGRAM, !options.smoke), Ok)?;
     let mut runs = Vec::new();
     let result = options.nodes.iter().try_for_each(|nodes| {
         println!("{nodes} nodes");
@@ -133,18 +138,6 @@ pub fn run(options: &Options) -> Result<()> {
     });
     Report::new("scale", &json!(runs), vec![format_table(&runs)]).print(options.smoke)?;
     result
-}
-
-pub fn build(debug: bool) -> Result<PathBuf> {
-    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep-scale"]);
-    if !debug {
-        cargo.arg("--release");
-    }
-    step::timed("build the benchmark", || {
-        step::compile("build the benchmark", &mut cargo)
-    })?;
-    let profile = if debug { "debug" } else { "release" };
-    Ok(skep_tests::target_dir().join(profile).join("skep-scale"))
 }
 
 fn measure(program: &Path, options: &Options, nodes: u32) -> Result<Value> {

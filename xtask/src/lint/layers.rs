@@ -34,6 +34,7 @@ const LAYERS: &[&[&str]] = &[
 const DEVELOPMENT: &[&str] = &[
     "skep-fake-swarm",
     "skep-fuzz",
+    "skep-pingora-peer",
     "skep-scale",
     "skep-sim",
     "skep-sim-kernel",

@@ -123,7 +123,13 @@ pub const ALL: &[Metric] = &[
         2,
     ),
     both("memory (MiB)", operations::memory, Goal::Ratio(1.5), 1),
-    both("create 120", operations::create_many, Goal::Ratio(1.0), 2),
+    skep_only(
+        "create 120 by docker run",
+        operations::baseline_many,
+        Goal::None,
+        3,
+    ),
+    both("create 120", operations::create_many, Goal::Ratio(0.7), 3),
     both(
         "first 360 of create 1,000",
         operations::create_thousand,

@@ -15,28 +15,46 @@ const HUGE_SERVICE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The poll interval for the largest service. It is long because the responses are large.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The max number of concurrent `docker run` commands on a node.
+const RUNS_PER_NODE: usize = 4;
+
 fn seconds(time: Duration) -> f64 {
     time.as_secs_f64()
 }
 
-/// Measures the baseline: starting six containers concurrently with `docker run`, two on each node.
+/// Measures the baseline of [`create`].
 pub fn baseline(side: &TestSwarm) -> Result<f64> {
+    docker_run(side, side.size.replicas)
+}
+
+/// Measures the baseline of [`create_many`].
+pub fn baseline_many(side: &TestSwarm) -> Result<f64> {
+    docker_run(side, side.size.many)
+}
+
+/// Measures how long concurrent `docker run` commands take to start `count` containers, spread over the nodes.
+fn docker_run(side: &TestSwarm, count: usize) -> Result<f64> {
+    let nodes = &side.cluster.nodes;
+    let threads = count.min(RUNS_PER_NODE * nodes.len());
+    let run = |thread: usize| {
+        let node = &nodes[thread % nodes.len()];
+        let runs = (thread..count).step_by(threads);
+        let ids = runs.map(|_| node.engine(&["run", "-d", "skep-test"])?.ok());
+        Ok((node, ids.collect::<Result<Vec<String>>>()?))
+    };
     let begin = Instant::now();
-    let ids = std::thread::scope(|scope| {
-        let runs: Vec<_> = (0..side.size.replicas)
-            .map(|number| {
-                let node = &side.cluster.nodes[number % side.cluster.nodes.len()];
-                scope.spawn(move || Ok((node, node.engine(&["run", "-d", "skep-test"])?.ok()?)))
-            })
-            .collect();
+    let started = std::thread::scope(|scope| {
+        let runs = Vec::from_iter((0..threads).map(|thread| scope.spawn(move || run(thread))));
         let joined = runs
             .into_iter()
             .map(|run| run.join().map_err(|_| anyhow!("panicked"))?);
-        joined.collect::<Result<Vec<(&Node, String)>>>()
+        joined.collect::<Result<Vec<(&Node, Vec<String>)>>>()
     })?;
     let took = begin.elapsed();
-    for (node, id) in ids {
-        node.engine(&["rm", "-f", &id])?.ok()?;
+    for (node, ids) in started {
+        let ids = ids.iter().map(String::as_str);
+        node.engine(&Vec::from_iter(["rm", "-f"].into_iter().chain(ids)))?
+            .ok()?;
     }
     Ok(seconds(took))
 }

@@ -69,6 +69,18 @@ pub fn feed(config: &ProxyConfig<'_>, pem: &str, client: Ipv4Addr) -> Value {
     })
 }
 
+/// Returns the arguments of `skep-pingora-peer`.
+pub fn pingora(config: &ProxyConfig<'_>) -> Vec<String> {
+    let mut arguments = vec![
+        format!("--http-port={}", config.http_port),
+        format!("--https-port={}", config.https_port),
+        format!("--pem={}/both.pem", config.dir.display()),
+        format!("--threads={}", config.threads),
+    ];
+    arguments.extend(config.tasks.map(|task| format!("{task}:{TASK_PORT}")));
+    arguments
+}
+
 /// Returns HAProxy's configuration and its map from hosts to backends.
 pub fn haproxy(config: &ProxyConfig<'_>) -> (String, String) {
     let ProxyConfig {

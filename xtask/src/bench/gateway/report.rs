@@ -1,9 +1,10 @@
-//! Defines the measurements and goals of `bench gateway`, and writes the results as tables and as JSON.
+//! Defines the measurements and goals of `bench gateway`, and writes the results as tables, JSON and charts.
 
 use serde_json::{Value, json};
 
 use super::testbed::PROXIES;
-use super::workload::{KEEP_ALIVE, MANY_ROUTES};
+use super::workload::{self, KEEP_ALIVE, MANY_ROUTES};
+use crate::bench::chart::{self, Bar};
 use crate::bench::goal::{Bound, MEDIANS, describe, format_median, format_ratio, interval_json, verdict};
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Median, median};
@@ -14,16 +15,17 @@ pub const MEMORY_IDLE: &str = "memory, idle";
 pub const MEMORY_CONNECTIONS: &str = "memory, many connections";
 pub const MEMORY_ROUTES: &str = "memory, 5,000 routes";
 
-/// Bounds on the ratio of the gateway's result to that of HAProxy, nginx, Caddy and Traefik.
-type Goals = [Option<Bound>; 4];
+/// Bounds on the ratio of the gateway's result to that of each other proxy in [`PROXIES`].
+type Goals = [Option<Bound>; PROXIES.len() - 1];
 
 const EFFICIENCY_GOALS: Goals = [
+    Some(Bound::AtLeast(0.9)),
     Some(Bound::AtLeast(0.9)),
     Some(Bound::AtLeast(1.0)),
     Some(Bound::AtLeast(1.0)),
     Some(Bound::AtLeast(1.0)),
 ];
-const NO_GOALS: Goals = [None; 4];
+const NO_GOALS: Goals = [None; _];
 /// The memory goal for the idle gateway, in MiB.
 const IDLE_MEMORY_GOAL: Bound = Bound::AtMost(30.0);
 /// The goal for requests per CPU second with 5,000 routes, relative to ten routes.
@@ -49,7 +51,7 @@ pub const ALL: &[Metric] = &[
     metric("1 MB downloads", "1/CPU s", EFFICIENCY_GOALS),
     metric("1 MB downloads, TLS", "1/CPU s", EFFICIENCY_GOALS),
     metric(P50, "us", NO_GOALS),
-    metric(P99, "us", [Some(Bound::AtMost(1.0)); 4]),
+    metric(P99, "us", [Some(Bound::AtMost(1.0)); _]),
     metric(MEMORY_IDLE, "MiB", NO_GOALS),
     metric(MEMORY_CONNECTIONS, "MiB", NO_GOALS),
     metric(MEMORY_ROUTES, "MiB", NO_GOALS),
@@ -110,16 +112,36 @@ pub fn build(rows: &[Row]) -> Report {
     let mut paragraphs = vec![
         table(&peers.map(|peer| format!("|{gateway} / {peer}")).concat(), ratios),
         format!(
-            "Goals: {} (HAProxy) and {} (the others) for requests per CPU second, p99 {}.",
+            "Goals: {} (pingora, HAProxy) and {} (the others) for requests per CPU second, p99 {}.",
             EFFICIENCY_GOALS[0].map_or_else(String::new, describe),
-            EFFICIENCY_GOALS[1].map_or_else(String::new, describe),
+            EFFICIENCY_GOALS[2].map_or_else(String::new, describe),
             describe(Bound::AtMost(1.0)),
         ),
         table(&format!("||{}", PROXIES.join("|")), medians),
         MEDIANS.to_string(),
     ];
     paragraphs.extend(gateway_only_goals(rows));
-    Report::new("gateway", &json(rows), paragraphs)
+    let mut report = Report::new("gateway", &json(rows), paragraphs);
+    let name = |peer: &str| format!("gateway-{}.svg", peer.to_lowercase());
+    report
+        .files
+        .extend(peers.map(|peer| (name(peer), chart(rows, peer))));
+    report
+}
+
+/// Draws the gateway's requests per CPU second, relative to those of `peer`.
+fn chart(rows: &[Row], peer: &str) -> String {
+    let bars = workload::ALL.iter().filter_map(|workload| {
+        Some(Bar {
+            label: workload.name.to_string(),
+            ratio: ratio(rows, [workload.name, PROXIES[0]], [workload.name, peer])?,
+        })
+    });
+    chart::svg(
+        "Skep's gateway, requests per CPU second",
+        peer,
+        &Vec::from_iter(bars),
+    )
 }
 
 /// Checks the goals that involve no other proxy.
@@ -167,7 +189,6 @@ fn json(rows: &[Row]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::gateway::workload;
 
     #[test]
     fn every_work_has_its_figure() {

@@ -20,7 +20,7 @@ use super::{mock_agent, resource_usage};
 use crate::bench::statistics::{Summary, summarize};
 
 /// The gateway, followed by the proxies it is compared with.
-pub const PROXIES: [&str; 5] = ["gateway", "HAProxy", "nginx", "Caddy", "Traefik"];
+pub const PROXIES: [&str; 6] = ["gateway", "pingora", "HAProxy", "nginx", "Caddy", "Traefik"];
 
 const ROUTES: [usize; 2] = [10, 5000];
 const SMOKE_ROUTES: [usize; 2] = [1, 2];
@@ -44,17 +44,19 @@ const CLIENTS: f64 = 32.0;
 /// The proxies that run beside the gateway.
 pub enum Peers {
     None,
-    WithoutTraefik,
-    /// Holds the path of the Traefik executable.
-    All(PathBuf),
+    /// Holds the paths of the executables that are not Debian packages.
+    Some {
+        pingora: PathBuf,
+        traefik: Option<PathBuf>,
+    },
 }
 
 impl Peers {
     pub fn names(&self) -> &'static [&'static str] {
         match self {
             Peers::None => &PROXIES[..1],
-            Peers::WithoutTraefik => &PROXIES[..4],
-            Peers::All(_) => &PROXIES,
+            Peers::Some { traefik: None, .. } => &PROXIES[..PROXIES.len() - 1],
+            Peers::Some { .. } => &PROXIES,
         }
     }
 }
@@ -116,14 +118,14 @@ impl Testbed {
             network::plug_in(&switch, &space, node_address(number))?;
             ProxyGroup::start(space, number, routes[number - 1], &dir, peers)
         };
-        let places = [start_group(1)?, start_group(2)?];
+        let groups = [start_group(1)?, start_group(2)?];
         others.push(switch);
         let testbed = Self {
             proxy_names: peers.names(),
             smoke,
             run,
             client,
-            groups: places,
+            groups,
             others,
         };
         testbed
@@ -244,24 +246,29 @@ impl ProxyGroup {
         let pem = fs::read_to_string(dir.join("both.pem"))?;
         let gateway_config = config::feed(&config_for(0), &pem, CLIENT_ADDRESS);
         mock_agent::serve(&dir.join("shared/feed.sock"), &gateway_config)?;
-        let (haproxy, map) = config::haproxy(&config_for(1));
+        let (haproxy, map) = config::haproxy(&config_for(2));
         fs::write(dir.join("hosts.map"), map)?;
         let file = |name: &str, text: String| {
             let path = dir.join(name);
             fs::write(&path, text).map(|()| path.display().to_string())
         };
         let haproxy = file("haproxy.cfg", haproxy)?;
-        let nginx = file("nginx.conf", config::nginx(&config_for(2)))?;
-        let caddy = file("caddy.json", config::caddy(&config_for(3)).to_string())?;
-        let (settings, routes) = config::traefik(&config_for(4));
+        let nginx = file("nginx.conf", config::nginx(&config_for(3)))?;
+        let caddy = file("caddy.json", config::caddy(&config_for(4)).to_string())?;
+        let (settings, routes) = config::traefik(&config_for(5));
         file("traefik-routes.yml", format!("{routes:#}"))?;
         let settings = file("traefik.yml", format!("{settings:#}"))?;
-        let traefik = match peers {
-            Peers::All(program) => program.display().to_string(),
-            Peers::None | Peers::WithoutTraefik => String::new(),
+        let programs = match peers {
+            Peers::Some { pingora, traefik } => [Some(pingora), traefik.as_ref()],
+            Peers::None => [None; 2],
         };
+        let [pingora, traefik] =
+            programs.map(|path| path.map_or_else(String::new, |path| path.display().to_string()));
+        let arguments = config::pingora(&config_for(1));
+        let pingora = Vec::from_iter([&pingora].into_iter().chain(&arguments).map(String::as_str));
         let proxies = [
             &["/program/skep", "gateway", "run"][..],
+            &pingora,
             &["haproxy", "-db", "-f", &haproxy],
             &["nginx", "-c", &nginx],
             &["caddy", "run", "--config", &caddy],

@@ -44,14 +44,14 @@ impl Testbed {
     }
 
     /// See [`skep_tests::network::force_segmentation`].
-    pub fn force_segmentation(&self, cut: bool) -> Result<()> {
+    pub fn force_segmentation(&self, is_forced: bool) -> Result<()> {
         self.baseline
             .get()
-            .map_or(Ok(()), |plain| plain.force_segmentation(cut))?;
+            .map_or(Ok(()), |plain| plain.force_segmentation(is_forced))?;
         self.swarm
             .get()
-            .map_or(Ok(()), |swarm| swarm.force_segmentation(cut))?;
-        self.skep.force_segmentation(cut)
+            .map_or(Ok(()), |swarm| swarm.force_segmentation(is_forced))?;
+        self.skep.force_segmentation(is_forced)
     }
 }
 
@@ -156,11 +156,11 @@ const CROSS_NODE_GOALS: &[Goal] = &[
 ];
 
 const CROSS_NODE_CANDIDATES: &[Candidate] = &[
-    candidate("bare", |places| Ok(places.baseline()?.direct_cross_node())),
-    candidate("bridge", |places| Ok(places.baseline()?.bridge_cross_node())),
-    candidate("swarm", |places| places.swarm()?.cross_node(UNENCRYPTED)),
-    candidate("skep", |places| places.skep.cross_node(UNENCRYPTED)),
-    candidate("encrypted", |places| places.skep.cross_node(ENCRYPTED)),
+    candidate("bare", |testbed| Ok(testbed.baseline()?.direct_cross_node())),
+    candidate("bridge", |testbed| Ok(testbed.baseline()?.bridge_cross_node())),
+    candidate("Docker Swarm", |testbed| testbed.swarm()?.cross_node(UNENCRYPTED)),
+    candidate("Skep", |testbed| testbed.skep.cross_node(UNENCRYPTED)),
+    candidate("encrypted", |testbed| testbed.skep.cross_node(ENCRYPTED)),
 ];
 
 const TUNNEL_GOALS: &[Goal] = &[
@@ -192,7 +192,7 @@ const DNS_GOALS: &[Goal] = &[
     Goal {
         workload: "questions",
         unit: "p99 us",
-        reference: Some("swarm"),
+        reference: Some("Docker Swarm"),
         bound: Bound::AtMost(0.5),
     },
 ];
@@ -202,17 +202,17 @@ pub const ALL: &[Comparison] = &[
         name: "across nodes",
         workloads: ALL_WORKLOADS,
         candidates: CROSS_NODE_CANDIDATES,
-        subject: "skep",
-        reference: "swarm",
+        subject: "Skep",
+        reference: "Docker Swarm",
         goals: CROSS_NODE_GOALS,
         segmented: false,
     },
     Comparison {
-        name: "across nodes, cut",
+        name: "across nodes, without offloads",
         workloads: &[STREAM, STREAM_4, STREAM_16],
         candidates: CROSS_NODE_CANDIDATES,
-        subject: "skep",
-        reference: "swarm",
+        subject: "Skep",
+        reference: "Docker Swarm",
         goals: CROSS_NODE_GOALS,
         segmented: true,
     },
@@ -220,12 +220,12 @@ pub const ALL: &[Comparison] = &[
         name: "on one node",
         workloads: ALL_WORKLOADS,
         candidates: &[
-            candidate("bare", |places| Ok(places.baseline()?.direct())),
-            candidate("bridge", |places| Ok(places.baseline()?.bridge())),
-            candidate("swarm", |places| places.swarm()?.same_node()),
-            candidate("skep", |places| places.skep.same_node()),
+            candidate("bare", |testbed| Ok(testbed.baseline()?.direct())),
+            candidate("bridge", |testbed| Ok(testbed.baseline()?.bridge())),
+            candidate("Docker Swarm", |testbed| testbed.swarm()?.same_node()),
+            candidate("Skep", |testbed| testbed.skep.same_node()),
         ],
-        subject: "skep",
+        subject: "Skep",
         reference: "bridge",
         goals: SAME_NODE_GOALS,
         segmented: false,
@@ -234,8 +234,8 @@ pub const ALL: &[Comparison] = &[
         name: "WireGuard in user space",
         workloads: &[REQUESTS, DATAGRAMS, STREAM, STREAM_4],
         candidates: &[
-            candidate("wireguard-go", |places| places.skep.wireguard_go()),
-            candidate("skep tunnel", |places| places.skep.tunnel()),
+            candidate("wireguard-go", |testbed| testbed.skep.wireguard_go()),
+            candidate("skep tunnel", |testbed| testbed.skep.tunnel()),
         ],
         subject: "skep tunnel",
         reference: "wireguard-go",
@@ -246,8 +246,8 @@ pub const ALL: &[Comparison] = &[
         name: "VIP across nodes",
         workloads: &[REQUESTS, CONNECTS, STREAM],
         candidates: &[
-            candidate("direct", |places| places.skep.cross_node(UNENCRYPTED)),
-            candidate("vip", |places| places.skep.by_vip("far-vip")),
+            candidate("direct", |testbed| testbed.skep.cross_node(UNENCRYPTED)),
+            candidate("vip", |testbed| testbed.skep.by_vip("far-vip")),
         ],
         subject: "vip",
         reference: "direct",
@@ -258,8 +258,8 @@ pub const ALL: &[Comparison] = &[
         name: "VIP on one node",
         workloads: &[REQUESTS, CONNECTS, STREAM],
         candidates: &[
-            candidate("direct", |places| places.skep.same_node()),
-            candidate("vip", |places| places.skep.by_vip("near-vip")),
+            candidate("direct", |testbed| testbed.skep.same_node()),
+            candidate("vip", |testbed| testbed.skep.by_vip("near-vip")),
         ],
         subject: "vip",
         reference: "direct",
@@ -270,8 +270,8 @@ pub const ALL: &[Comparison] = &[
         name: "network policy",
         workloads: &[REQUESTS, CONNECTS, DATAGRAMS, STREAM],
         candidates: &[
-            candidate("no rules", |places| places.skep.cross_node(UNENCRYPTED)),
-            candidate("1,000 rules", |places| places.skep.cross_node_with_rules()),
+            candidate("no rules", |testbed| testbed.skep.cross_node(UNENCRYPTED)),
+            candidate("1,000 rules", |testbed| testbed.skep.cross_node_with_rules()),
         ],
         subject: "1,000 rules",
         reference: "no rules",
@@ -282,9 +282,9 @@ pub const ALL: &[Comparison] = &[
         name: "published port",
         workloads: &[CONNECTS, REQUESTS, STREAM],
         candidates: &[
-            candidate("docker -p", |places| places.swarm()?.published_local()),
-            candidate("with task", |places| places.skep.published_local()),
-            candidate("elsewhere", |places| places.skep.published_remote()),
+            candidate("docker -p", |testbed| testbed.swarm()?.published_local()),
+            candidate("with task", |testbed| testbed.skep.published_local()),
+            candidate("elsewhere", |testbed| testbed.skep.published_remote()),
         ],
         subject: "elsewhere",
         reference: "docker -p",
@@ -295,8 +295,10 @@ pub const ALL: &[Comparison] = &[
         name: "published port, docker-proxy",
         workloads: &[CONNECTS, REQUESTS, STREAM],
         candidates: &[
-            candidate("docker-proxy", |places| places.swarm()?.published_docker_proxy()),
-            candidate("elsewhere", |places| places.skep.published_remote()),
+            candidate("docker-proxy", |testbed| {
+                testbed.swarm()?.published_docker_proxy()
+            }),
+            candidate("elsewhere", |testbed| testbed.skep.published_remote()),
         ],
         subject: "elsewhere",
         reference: "docker-proxy",
@@ -307,8 +309,8 @@ pub const ALL: &[Comparison] = &[
         name: "watched, between containers",
         workloads: &[REQUESTS, DATAGRAMS, STREAM],
         candidates: &[
-            candidate("unwatched", |places| places.skep.cross_node(UNENCRYPTED)),
-            watched(|places| places.skep.cross_node(UNENCRYPTED)),
+            candidate("unwatched", |testbed| testbed.skep.cross_node(UNENCRYPTED)),
+            watched(|testbed| testbed.skep.cross_node(UNENCRYPTED)),
         ],
         subject: "watched",
         reference: "unwatched",
@@ -319,8 +321,8 @@ pub const ALL: &[Comparison] = &[
         name: "watched, from outside",
         workloads: &[CONNECTS, REQUESTS, STREAM],
         candidates: &[
-            candidate("unwatched", |places| places.skep.published_local()),
-            watched(|places| places.skep.published_local()),
+            candidate("unwatched", |testbed| testbed.skep.published_local()),
+            watched(|testbed| testbed.skep.published_local()),
         ],
         subject: "watched",
         reference: "unwatched",
@@ -331,11 +333,11 @@ pub const ALL: &[Comparison] = &[
         name: "names",
         workloads: &[DNS_QUERIES],
         candidates: &[
-            candidate("echo", |places| places.skep.echo()),
-            candidate("swarm", |places| places.swarm()?.dns()),
-            candidate("skep", |places| places.skep.dns()),
+            candidate("echo", |testbed| testbed.skep.echo()),
+            candidate("Docker Swarm", |testbed| testbed.swarm()?.dns()),
+            candidate("Skep", |testbed| testbed.skep.dns()),
         ],
-        subject: "skep",
+        subject: "Skep",
         reference: "echo",
         goals: DNS_GOALS,
         segmented: false,

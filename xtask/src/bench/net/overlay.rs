@@ -170,7 +170,8 @@ impl Overlay {
     /// Like [`Self::cross_node`], but the server has 1,000 ingress rules. The last one admits the client.
     pub fn cross_node_with_rules(&self) -> Result<NetworkPath> {
         let others = (1..1000).map(|number| format!("other{number}:{PORT}"));
-        let rules: Vec<String> = others.chain([format!("client:{PORT}")]).collect();
+        // Datagrams go to the next port.
+        let rules: Vec<String> = others.chain([format!("client:{PORT}-{}", PORT + 1)]).collect();
         let label = format!("skep.network.from={}", rules.join(","));
         self.create_service(
             "far-rules",

@@ -1,11 +1,11 @@
-//! Writes the results of `bench net` as tables, JSON and plots, and decides whether each goal is met.
+//! Writes the results of `bench net` as tables, JSON and charts, and decides whether each goal is met.
 
 use serde_json::{Value, json};
 
 use super::comparison::Comparison;
-use super::plot::{self, Line};
 use super::workload::{Metric, Sample, Workload};
 use super::{flows_overhead, packet_cost, skep_only};
+use crate::bench::chart::{self, Bar};
 use crate::bench::goal::{
     Bound, MEDIANS, describe, format_median, format_ratio, goal_cells, interval_json, verdict,
 };
@@ -148,7 +148,7 @@ fn paragraphs(comparisons: &[&Comparison], results: &Results) -> Vec<String> {
         parts.extend(
             comparisons
                 .iter()
-                .map(|contest| comparison_table(contest, &results.rows)),
+                .map(|comparison| comparison_table(comparison, &results.rows)),
         );
     }
     if !results.skep_only.is_empty() {
@@ -210,12 +210,12 @@ impl Results {
     }
 }
 
-/// Builds the report, with a plot of the ratios of each comparison.
+/// Builds the report, with a chart of the ratios of each comparison.
 pub fn build(comparisons: &[&Comparison], results: &Results) -> Report {
     let rows = &results.rows[..];
     let all: Vec<Value> = comparisons
         .iter()
-        .flat_map(|contest| metric_results(contest, rows))
+        .flat_map(|comparison| metric_results(comparison, rows))
         .map(|metric| metric.json())
         .collect();
     let all = json!({
@@ -226,27 +226,34 @@ pub fn build(comparisons: &[&Comparison], results: &Results) -> Report {
         "watching": flows_overhead::json(&results.flows_overhead),
     });
     let mut report = Report::new("net", &all, paragraphs(comparisons, results));
-    for contest in comparisons {
-        let name = contest.name.replace(',', "").replace(' ', "-").to_lowercase();
+    for comparison in comparisons {
+        let name = comparison.name.replace(',', "").replace(' ', "-").to_lowercase();
         report
             .files
-            .push((format!("net-{name}.svg"), plot(contest, rows)));
+            .push((format!("net-{name}.svg"), chart(comparison, rows)));
     }
     report
 }
 
-fn plot(comparison: &Comparison, rows: &[Row]) -> String {
-    let names: Vec<&str> = comparison.candidates.iter().map(|side| side.name).collect();
-    let lines: Vec<Line> = metric_results(comparison, rows)
-        .iter()
-        .map(|metric| Line {
-            name: metric.name(),
-            ratios: names
-                .iter()
-                .map(|side| metric.ratio(side, comparison.reference))
-                .collect(),
+/// Draws the rate of each workload, which is its first metric.
+fn chart(comparison: &Comparison, rows: &[Row]) -> String {
+    let Comparison {
+        name,
+        subject,
+        reference,
+        ..
+    } = comparison;
+    let bars = comparison.workloads.iter().filter_map(|workload| {
+        let results = MetricResults {
+            comparison,
+            workload,
+            metric: workload.metrics.first()?,
+            rows,
+        };
+        Some(Bar {
+            label: format!("{} ({})", workload.name, results.metric.unit),
+            ratio: results.ratio(subject, reference)?,
         })
-        .collect();
-    let title = format!("{}, as ratios to {}", comparison.name, comparison.reference);
-    plot::svg(&title, &names, &lines)
+    });
+    chart::svg(&format!("{subject}, {name}"), reference, &Vec::from_iter(bars))
 }

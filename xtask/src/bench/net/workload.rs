@@ -8,6 +8,7 @@ pub struct Workload {
     pub name: &'static str,
     /// The arguments for `skep-testbox load`.
     pub arguments: &'static [&'static str],
+    /// The first metric is the rate, which the charts show.
     pub metrics: &'static [Metric],
 }
 
