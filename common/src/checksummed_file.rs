@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn no_flipped_bit_goes_unnoticed() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("ledger.pb");
+        let path = dir.path().join("assignments.pb");
         assert_eq!(read(&path), Content::Missing);
         write(&path, b"what stands here", true).unwrap();
         assert_eq!(read(&path), Content::Intact(b"what stands here".to_vec()));
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn a_damaged_file_is_kept_for_inspection() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("ledger.pb");
+        let path = dir.path().join("assignments.pb");
         fs::write(&path, b"nonsense").unwrap();
         let aside = retain_damaged(&path).unwrap();
         assert_eq!(read(&path), Content::Missing);
@@ -119,10 +119,10 @@ mod tests {
     #[test]
     fn what_cannot_be_written_leaves_the_old_content() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("ledger.pb");
+        let path = dir.path().join("assignments.pb");
         write(&path, b"old", false).unwrap();
         // The new content would be written to this temporary path first.
-        fs::create_dir(dir.path().join("ledger.pb.new")).unwrap();
+        fs::create_dir(dir.path().join("assignments.pb.new")).unwrap();
         assert!(write(&path, b"new", false).is_err());
         assert_eq!(read(&path), Content::Intact(b"old".to_vec()));
     }

@@ -163,9 +163,9 @@ pub fn force_segmentation(switch: &Namespaces, member: &Namespaces, cut: bool) -
     let (bundles, join) = if cut { ("off", "on") } else { ("on", "off") };
     // A veth merges only packets that its peer could not have sent as one GSO packet (drivers/net/veth.c,
     // veth_skb_is_eligible_for_gro).
-    let card = ["eth0", "tso", bundles, "gro", join];
+    let nic = ["eth0", "tso", bundles, "gro", join];
     let port = [member.name(), "tso", bundles];
-    for (space, options) in [(member, &card[..]), (switch, &port[..])] {
+    for (space, options) in [(member, &nic[..]), (switch, &port[..])] {
         let mut ethtool = Command::new("nsenter");
         ethtool
             .arg(format!("--net={}", space.netns()))

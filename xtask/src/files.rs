@@ -102,8 +102,8 @@ mod tests {
     #[test]
     fn headers() {
         assert_eq!(
-            header("//! Writes the ledger.\n//!\n//! More.\nuse x;\n//! no"),
-            "Writes the ledger.\n\nMore."
+            header("//! Writes the cache.\n//!\n//! More.\nuse x;\n//! no"),
+            "Writes the cache.\n\nMore."
         );
         assert_eq!(header("#!/bin/sh\n"), "");
     }

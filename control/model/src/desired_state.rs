@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn changes_before_a_complete_set_are_refused() {
-        let ledger = DesiredState {
+        let cache = DesiredState {
             index: 5,
             ..DesiredState::default()
         };
@@ -221,6 +221,6 @@ mod tests {
             &Assignments::default(),
             &items(&[1]),
         );
-        assert!(ledger.apply(&change).is_err());
+        assert!(cache.apply(&change).is_err());
     }
 }

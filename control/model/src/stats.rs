@@ -38,7 +38,7 @@ pub struct HostUsageStats {
     pub received: u64,
     pub sent: u64,
     /// The traffic of each network interface, by name.
-    pub cards: BTreeMap<String, InterfaceUsageStats>,
+    pub nics: BTreeMap<String, InterfaceUsageStats>,
     /// The bytes read. Like `written`, this is the sum over all disks.
     pub read: u64,
     pub written: u64,

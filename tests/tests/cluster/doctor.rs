@@ -166,10 +166,10 @@ fn the_doctor_finds_what_is_broken(_: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     sh(node, CLOCK)?;
     expect(node, &["--pre"], &[])?;
-    for (name, make, mend) in FAULTS {
+    for (name, make, fix) in FAULTS {
         sh(node, make)?;
         let result = expect(node, &["--pre"], &[name]).with_context(|| make.to_string());
-        sh(node, mend)?;
+        sh(node, fix)?;
         result?;
     }
     expect(node, &["--pre"], &[])?;

@@ -115,7 +115,7 @@ fn remapped_users_read_their_secrets(node: &Node) -> Result<()> {
 }
 
 fn changes_of_the_engine_are_seen(node: &Node) -> Result<()> {
-    // A volume driver whose server is down: a mount waits until the file /run/shelf/up exists, and fails
+    // A volume driver whose server is down: a mount waits until the file /run/slowfs/up exists, and fails
     // then.
     let driver = r#"
 import http.server, json, os, socketserver, time
@@ -126,8 +126,8 @@ class Driver(http.server.BaseHTTPRequestHandler):
         if self.path.endswith(".Get"):
             answer.update({"Volume": {"Name": "far"}} if b'"far"' in asked else {"Err": "no such volume"})
         if self.path.endswith(".Mount"):
-            os.makedirs("/run/shelf", exist_ok=True)
-            while not os.path.exists("/run/shelf/up"):
+            os.makedirs("/run/slowfs", exist_ok=True)
+            while not os.path.exists("/run/slowfs/up"):
                 time.sleep(0.1)
             answer["Err"] = "the server is down"
         body = json.dumps(answer).encode()
@@ -137,7 +137,7 @@ class Driver(http.server.BaseHTTPRequestHandler):
         self.wfile.write(body)
     def address_string(self):
         return "docker"
-socketserver.ThreadingUnixStreamServer("/run/docker/plugins/shelf.sock", Driver).serve_forever()
+socketserver.ThreadingUnixStreamServer("/run/docker/plugins/slowfs.sock", Driver).serve_forever()
 "#;
     let start = ["sh", "-c", "setsid python3 -c \"$0\" > /dev/null 2>&1 &", driver];
     node.exec(&start)?.ok()?;
@@ -150,7 +150,7 @@ socketserver.ThreadingUnixStreamServer("/run/docker/plugins/shelf.sock", Driver)
     ];
     until("the new volume driver", DEFAULT_TIMEOUT, || {
         let shown = node.docker_ok(&plugins)?;
-        ensure!(shown.contains("shelf"), "{shown}");
+        ensure!(shown.contains("slowfs"), "{shown}");
         Ok(Some(()))
     })?;
     Ok(())
@@ -181,10 +181,10 @@ fn plugin_retries(node: &Node) -> Result<usize> {
 fn a_mount_that_hangs_holds_no_other_task_up(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let create = "service create --quiet --detach --name stuck --restart-condition none \
-        --mount type=volume,source=far,target=/data,volume-driver=shelf,volume-nocopy skep-test";
+        --mount type=volume,source=far,target=/data,volume-driver=slowfs,volume-nocopy skep-test";
     node.docker_ok(&create.split_whitespace().collect::<Vec<_>>())?;
     until("the mount", DEFAULT_TIMEOUT, || {
-        node.exec(&["ls", "/run/shelf"])?.ok().map(Some)
+        node.exec(&["ls", "/run/slowfs"])?.ok().map(Some)
     })?;
     node.stop_agent(Signal::SIGKILL)?;
     node.start_agent()?;
@@ -194,7 +194,7 @@ fn a_mount_that_hangs_holds_no_other_task_up(cluster: &Cluster) -> Result<()> {
     until("the replacement of a killed task", DEFAULT_TIMEOUT, || {
         Ok(Some(running()?).filter(|id| !id.is_empty() && *id != killed))
     })?;
-    node.exec(&["touch", "/run/shelf/up"])?.ok()?;
+    node.exec(&["touch", "/run/slowfs/up"])?.ok()?;
     swarm::remove(cluster, &["stuck"])
 }
 

@@ -119,7 +119,7 @@ fn names_lose_a_node_that_is_cut_off_and_find_it_again(fixture: &Fixture) -> Res
             .find(|answer| answer.unix_ms > healed_ms && answer.addresses.contains(&gone));
         let back = back.with_context(|| format!("{gone} did not come back: {answers:?}"))?;
         println!(
-            "    lost {} ms after the cut, back {} ms after it was mended",
+            "    lost {} ms after the cut, back {} ms after it was repaired",
             lost.unix_ms.saturating_sub(cut_ms),
             back.unix_ms - healed_ms
         );

@@ -74,8 +74,8 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
         .try_for_each(|line| fixture.request_both(line))?;
     fixture.request(ATTACHMENT)?;
     fixture.request_other("attachment receiver closed 10.0.3.20/24")?;
-    fixture.request("twin closed")?;
-    fixture.request_other("twin closed")?;
+    fixture.request("create-local closed")?;
+    fixture.request_other("create-local closed")?;
     let listener = Sniffer::start(&fixture.cluster)?;
     start(one, "closed", "10.0.3.10", "sender", LOAD_OPTIONS)?;
     start(two, "closed", "10.0.3.20", "receiver", LOAD_OPTIONS)?;
@@ -132,8 +132,8 @@ fn print_encryption_cost(fixture: &Fixture) -> Result<()> {
         "endpoint p2 app - 10.0.1.20 2 -",
     ];
     plain.iter().try_for_each(|line| fixture.request_both(line))?;
-    fixture.request("twin app")?;
-    fixture.request_other("twin app")?;
+    fixture.request("create-local app")?;
+    fixture.request_other("create-local app")?;
     start(one, "app", "10.0.1.10", "p1", LOAD_OPTIONS)?;
     start(two, "app", "10.0.1.20", "p2", LOAD_OPTIONS)?;
     for name in ["receiver", "p2"] {

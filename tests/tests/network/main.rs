@@ -141,9 +141,9 @@ fn the_nodes_own_links_stand(fixture: &Fixture) -> Result<()> {
 }
 
 fn docker_makes_endpoints_with_our_addresses(fixture: &Fixture) -> Result<()> {
-    fixture.request("twin app")?;
-    fixture.request("twin inside")?;
-    let again = fixture.request("twin app")?;
+    fixture.request("create-local app")?;
+    fixture.request("create-local inside")?;
+    let again = fixture.request("create-local app")?;
     let listed = fixture.node().docker_ok(&[
         "network",
         "ls",
@@ -220,15 +220,15 @@ fn a_clash_with_a_bridge_names_it(fixture: &Fixture) -> Result<()> {
         .docker_ok(&["network", "create", "--subnet", "10.0.9.0/25", "lan"])?;
     fixture.request("network wide 4099 10.0.9.0/24 10.0.9.1 -")?;
     let error = fixture
-        .request("twin wide")
+        .request("create-local wide")
         .err()
         .context("the clash went unseen")?
         .to_string();
     ensure!(error.contains("network lan (driver bridge)"), "{error}");
     fixture.node().docker_ok(&["network", "rm", "lan"])?;
-    fixture.request("twin wide")?;
+    fixture.request("create-local wide")?;
     fixture.request("remove network/wide")?;
-    fixture.request("untwin")?;
+    fixture.request("remove-local")?;
     let left = fixture
         .node()
         .docker_ok(&["network", "ls", "-q", "--filter", "name=wide"])?;
@@ -290,7 +290,7 @@ fn dockers_forward_policy_is_answered(fixture: &Fixture) -> Result<()> {
 fn containers_reach_outside_and_names(fixture: &Fixture) -> Result<()> {
     let policy = fixture.sh("iptables -S FORWARD")?;
     ensure!(policy.contains("-P FORWARD DROP"), "{policy}");
-    fixture.request("twin app")?;
+    fixture.request("create-local app")?;
     fixture.run("app", "10.0.1.10", "first")?;
     inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
     inside(fixture.node(), "first", "ping -c 1 -W 3 192.168.50.1")?.ok()?;
@@ -332,8 +332,8 @@ fn a_firewall_without_dockers_chain_is_passed(fixture: &Fixture) -> Result<()> {
 fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
     let one = fixture.cluster.node(1);
     let two = fixture.cluster.node(2);
-    fixture.request("twin app")?;
-    fixture.request_other("twin app")?;
+    fixture.request("create-local app")?;
+    fixture.request_other("create-local app")?;
     fixture.run("app", "10.0.1.10", "first")?;
     fixture.run("app", "10.0.1.11", "second")?;
     start(two, "app", "10.0.1.20", "remote", &[])?;
@@ -377,8 +377,8 @@ fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
 fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
     let one = fixture.cluster.node(1);
     let two = fixture.cluster.node(2);
-    fixture.request("twin ingress")?;
-    fixture.request_other("twin ingress")?;
+    fixture.request("create-local ingress")?;
+    fixture.request_other("create-local ingress")?;
     start(one, "ingress", "10.255.0.11", "first", &[])?;
     start(two, "ingress", "10.255.0.20", "remote", &[])?;
     fixture.request_both("published web 8080 80 10.255.0.11@1 10.255.0.20@2")?;
@@ -419,7 +419,7 @@ fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
 
 fn docker_run_publishes_on_an_overlay(fixture: &Fixture) -> Result<()> {
     let node = fixture.node();
-    fixture.request("twin app")?;
+    fixture.request("create-local app")?;
     start(node, "app", "10.0.1.10", "first", &["-p", "9090:80"])?;
     let url = format!("http://{}:9090/", node.address());
     let replies = fixture.cluster.client.get(&url, 2)?;

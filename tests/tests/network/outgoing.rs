@@ -18,7 +18,7 @@ pub fn a_published_port_takes_no_answers_of_outgoing_connections(fixture: &Fixtu
         let own = replies(&fixture.node().testbox(&["get", &url])?)?;
         Ok(own.iter().any(|reply| reply.ok).then_some(()))
     })?;
-    fixture.request("twin app")?;
+    fixture.request("create-local app")?;
     fixture.request_both(&format!("published web {PUBLISHED} 80"))?;
     // No rule knows this bridge by its name.
     let name = "com.docker.network.bridge.name=own0";

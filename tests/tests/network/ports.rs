@@ -8,7 +8,7 @@ use super::fixture::{Fixture, inside, start};
 
 pub fn ten_thousand_ports_follow_their_task(fixture: &Fixture) -> Result<()> {
     let node = fixture.node();
-    fixture.request("twin ingress")?;
+    fixture.request("create-local ingress")?;
     start(node, "ingress", "10.255.0.11", "first", &[])?;
     fixture.request("published wide 10000-19999 80 10.255.0.99@1")?;
     fixture.request("published wide 10000-19999 80 10.255.0.11@1")?;
@@ -29,7 +29,7 @@ pub fn ten_thousand_ports_follow_their_task(fixture: &Fixture) -> Result<()> {
 pub fn the_resolver_has_only_dns(fixture: &Fixture) -> Result<()> {
     let node = fixture.node();
     for network in ["ingress", "inside", "app"] {
-        fixture.request(&format!("twin {network}"))?;
+        fixture.request(&format!("create-local {network}"))?;
     }
     start(node, "ingress", "10.255.0.11", "first", &[])?;
     start(node, "inside", "10.0.2.10", "second", &[])?;

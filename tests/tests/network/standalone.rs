@@ -140,11 +140,11 @@ async fn handle_command(
     items: &mut Assignments,
 ) -> Result<String> {
     match words {
-        ["twin", id] => {
+        ["create-local", id] => {
             let item = items.networks.get(*id).context("no such network")?;
             Ok(network.ensure_local_network(item).await?)
         }
-        ["untwin"] => network
+        ["remove-local"] => network
             .remove_unused_networks()
             .await
             .map(|()| "ok".to_string())

@@ -96,8 +96,8 @@ impl Side {
             }
             Action::Wait { text, arguments } => {
                 let short = unbuilt && !self.oracle;
-                let patience = if short { UNBUILT_WAIT_TIMEOUT } else { WAIT_TIMEOUT };
-                let last = self.wait(text, &fill(arguments, variables), patience)?;
+                let max_wait = if short { UNBUILT_WAIT_TIMEOUT } else { WAIT_TIMEOUT };
+                let last = self.wait(text, &fill(arguments, variables), max_wait)?;
                 ensure!(
                     !self.oracle || last == normalize(text),
                     "not {text:?}, last {last:?}"

@@ -7,7 +7,7 @@ import { cases } from "./cases.mjs";
 import { Manager, TOKEN } from "./server.mjs";
 
 const { chromium } = createRequire(import.meta.url)("playwright-core");
-const PATIENCE = 45000;
+const TIMEOUT_MS = 45000;
 /** As many as keep two processors busy. */
 const AT_ONCE = 3;
 
@@ -19,7 +19,7 @@ async function stage(browser, options) {
   const address = await manager.start();
   const context = await browser.newContext({ viewport: { width: 1280, height: 900 }, ...options });
   const page = await context.newPage();
-  page.setDefaultTimeout(PATIENCE);
+  page.setDefaultTimeout(TIMEOUT_MS);
   const wrong = [];
   page.on("console", (message) => message.type() === "error" && !/status of 40[01]/.test(message.text()) && wrong.push(message.text()));
   page.on("pageerror", (error) => wrong.push(error.stack));

@@ -20,8 +20,8 @@ pub const TESTS: &[Test<Fixture>] = &[
         a_manager_with_a_full_disk_waits_for_room,
     ),
     (
-        "a_manager_with_damaged_ledgers_loses_nothing",
-        a_manager_with_damaged_ledgers_loses_nothing,
+        "a_manager_with_damaged_caches_loses_nothing",
+        a_manager_with_damaged_caches_loses_nothing,
     ),
     (
         "a_node_without_docker_gets_no_tasks",
@@ -29,7 +29,7 @@ pub const TESTS: &[Test<Fixture>] = &[
     ),
 ];
 
-const ASSIGNMENT_CACHE: &str = "/var/lib/skep/ledger.pb";
+const ASSIGNMENT_CACHE: &str = "/var/lib/skep/assignments.pb";
 const DRIVER: &str = "/var/lib/skep/network/driver.json";
 const ON_NODE3: &str = "--constraint=node.hostname==node3";
 
@@ -183,7 +183,7 @@ fn damage(node: &Node, file: &str) -> Result<()> {
     sh(node, &script).map(|_| ())
 }
 
-fn a_manager_with_damaged_ledgers_loses_nothing(stage: &Fixture) -> Result<()> {
+fn a_manager_with_damaged_caches_loses_nothing(stage: &Fixture) -> Result<()> {
     let node = stage.node(3);
     stage.docker(&["network", "create", "--driver", "overlay", "disks"])?;
     let before = stage.create("before", &[ON_NODE3, "--network=disks"], "1/1")?;
@@ -199,8 +199,8 @@ fn a_manager_with_damaged_ledgers_loses_nothing(stage: &Fixture) -> Result<()> {
     ensure!(swarm::containers(&stage.cluster, "before")? == before);
     reaches_itself(node, &before[0].name)?;
     // After a boot the containers are gone, and so is what the agent had in memory.
-    let twin = ["network", "inspect", "--format", "{{.ID}}", "disks"];
-    let known = node.engine(&twin)?.ok()?;
+    let local_network = ["network", "inspect", "--format", "{{.ID}}", "disks"];
+    let known = node.engine(&local_network)?.ok()?;
     let process = ["inspect", "--format", "{{.State.Pid}}", &before[0].id];
     let process = node.engine(&process)?.ok()?;
     node.stop_agent(Signal::SIGKILL)?;
@@ -215,7 +215,10 @@ fn a_manager_with_damaged_ledgers_loses_nothing(stage: &Fixture) -> Result<()> {
     })?;
     swarm::wait_for_replicas(stage.node(1), "before", "1/1", DEFAULT_TIMEOUT)?;
     reaches_itself(node, &after.name)?;
-    ensure!(node.engine(&twin)?.ok()? == known, "the network was made anew");
+    ensure!(
+        node.engine(&local_network)?.ok()? == known,
+        "the network was made anew"
+    );
     sh(node, "rm /var/lib/skep/*.damaged /var/lib/skep/network/*.damaged")?;
     stage.remove(&["before"])?;
     stage.docker(&["network", "rm", "disks"])?;

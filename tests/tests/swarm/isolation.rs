@@ -54,26 +54,26 @@ impl Tenant {
 
     /// Returns all names and addresses through which the service might be reached.
     fn targets(&self) -> Vec<String> {
-        let mut doors = vec![
+        let mut targets = vec![
             self.name.to_string(),
             format!("tasks.{}", self.name),
             self.gateway.clone(),
             self.vip.to_string(),
         ];
-        doors.extend(self.addresses.iter().map(ToString::to_string));
-        doors
+        targets.extend(self.addresses.iter().map(ToString::to_string));
+        targets
     }
 }
 
 /// Returns the targets from which the container got a response.
-fn reachable_targets(fixture: &Fixture, from: &TaskContainer, doors: &[String]) -> Result<Vec<String>> {
+fn reachable_targets(fixture: &Fixture, from: &TaskContainer, targets: &[String]) -> Result<Vec<String>> {
     // All targets are tried at once, because a dropped request takes the whole timeout. An unknown name also
     // counts as unreachable.
     let line = format!(
-        "for door in {}; do \
-         (skep-testbox get http://$door/ --timeout-ms {DROP_TIMEOUT_MS} 2>/dev/null | grep -q '\"ok\":true' && echo $door) & \
+        "for target in {}; do \
+         (skep-testbox get http://$target/ --timeout-ms {DROP_TIMEOUT_MS} 2>/dev/null | grep -q '\"ok\":true' && echo $target) & \
          done; wait",
-        doors.join(" ")
+        targets.join(" ")
     );
     let output = fixture
         .node(from.node)
@@ -100,14 +100,14 @@ fn check(fixture: &Fixture, parties: &[Tenant], when: &str) -> Result<()> {
 
 fn check_one(stage: &Fixture, parties: &[Tenant], own: &Tenant, task: &TaskContainer) -> Result<()> {
     let others = parties.iter().filter(|other| other.name != own.name);
-    let mut doors: Vec<String> = others.flat_map(Tenant::targets).collect();
+    let mut targets: Vec<String> = others.flat_map(Tenant::targets).collect();
     // Ports that are not published, on the nodes themselves.
-    doors.extend(stage.cluster.nodes.iter().map(|node| node.address().to_string()));
+    targets.extend(stage.cluster.nodes.iter().map(|node| node.address().to_string()));
     let own_vip = own.vip.to_string();
-    doors.push(own_vip.clone());
+    targets.push(own_vip.clone());
     // On a busy machine, an attempt in which even the task's own VIP times out proves nothing.
-    let (open, _) = until("an open door", DEFAULT_TIMEOUT, || {
-        let open = reachable_targets(stage, task, &doors)?;
+    let (open, _) = until("a reachable target", DEFAULT_TIMEOUT, || {
+        let open = reachable_targets(stage, task, &targets)?;
         Ok((!open.is_empty()).then_some(open))
     })?;
     ensure!(open == [own_vip], "{} got through {open:?}", task.short_name());

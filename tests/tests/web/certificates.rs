@@ -89,7 +89,7 @@ fn a_wildcard_is_ordered_through_dns(fixture: &Fixture) -> Result<()> {
     let more = [
         "traefik.http.routers.bank.tls.domains[0].main=example.com",
         "traefik.http.routers.bank.tls.domains[0].sans=*.example.com",
-        "traefik.tcp.services.ledger.loadbalancer.server.port=5432",
+        "traefik.tcp.services.billing.loadbalancer.server.port=5432",
     ];
     fixture.create("bank", 1, &[LABELS, &more].concat(), &[])?;
     let node = fixture.node(1);

@@ -55,15 +55,15 @@ fn stacks_for_traefik_work_unchanged(stage: &Fixture) -> Result<()> {
         for line in text.lines() {
             // The tasks of all stacks start at the same time. After a failure, the other checks only complete
             // the report.
-            let patience = if wrong.is_empty() {
+            let max_wait = if wrong.is_empty() {
                 2 * DEFAULT_TIMEOUT
             } else {
                 DEFAULT_TIMEOUT / 4
             };
             let outcome = match line.split_once(' ').map(|(_, rest)| rest.split_once(' ')) {
-                Some(Some(("ask", rest))) if line.starts_with('#') => check(stage, rest, &[2], patience),
+                Some(Some(("ask", rest))) if line.starts_with('#') => check(stage, rest, &[2], max_wait),
                 Some(Some(("always", rest))) if line.starts_with('#') => {
-                    check(stage, rest, &[1, 2, 3].repeat(4), patience)
+                    check(stage, rest, &[1, 2, 3].repeat(4), max_wait)
                 }
                 Some(Some(("list", rest))) if line.starts_with('#') => listed(stage, rest),
                 _ => Ok(()),
@@ -95,14 +95,14 @@ fn files() -> Result<Vec<(String, PathBuf)>> {
 
 /// Sends the request through each of `nodes` in turn. The first node is the one on which the stack was
 /// deployed.
-fn check(stage: &Fixture, line: &str, nodes: &[usize], patience: Duration) -> Result<()> {
+fn check(stage: &Fixture, line: &str, nodes: &[usize], max_wait: Duration) -> Result<()> {
     let (question, answer) = line.split_once(" = ").context("no answer")?;
     let (status, text) = answer.split_once(' ').unwrap_or((answer, ""));
     let mut words = question.split(' ');
     let url = words.next().context("no URL")?;
     let options: Vec<&str> = words.collect();
     let mut last = None;
-    let found = until("the answer", patience, || {
+    let found = until("the answer", max_wait, || {
         for node in nodes {
             let page = stage.fetch(*node, url, &options)?;
             if page.status.to_string() != status || !page.text.to_lowercase().contains(&text.to_lowercase()) {

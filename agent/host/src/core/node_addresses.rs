@@ -141,11 +141,11 @@ mod tests {
             advertise: words.next().unwrap(),
             data_path: words.next().unwrap(),
         };
-        let card = |(number, address): (usize, &&str)| Interface {
+        let nic = |(number, address): (usize, &&str)| Interface {
             name: format!("eth{number}"),
             addresses: vec![address.parse().unwrap()],
         };
-        let interfaces: Vec<Interface> = host.iter().enumerate().map(card).collect();
+        let interfaces: Vec<Interface> = host.iter().enumerate().map(nic).collect();
         let had_card = !stored.advertise.to_string().starts_with("203.");
         let nat = Nat {
             public: [203, 0, 113, 1].into(),
@@ -192,18 +192,18 @@ mod tests {
 
     #[test]
     fn nothing_is_guessed() {
-        let cards = ["10.0.0.9", "10.1.0.9"];
+        let nics = ["10.0.0.9", "10.1.0.9"];
         assert!(matches!(
-            next(USUAL, NONE, &cards),
+            next(USUAL, NONE, &nics),
             Err(NodeAddressError::NoNewAddress(..))
         ));
         let private = "0.0.0.0:2377 10.0.0.1:2377 10.1.0.1";
         assert!(matches!(
-            next(private, "- eth0 -", &cards),
+            next(private, "- eth0 -", &nics),
             Err(NodeAddressError::DataPath(_))
         ));
         assert_eq!(
-            next(private, "- eth0 eth1", &cards).unwrap(),
+            next(private, "- eth0 eth1", &nics).unwrap(),
             "0.0.0.0:2377 10.0.0.9:2377 10.1.0.9"
         );
     }

@@ -141,7 +141,7 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
         (io::host(now), memory.collect::<BTreeMap<String, MemoryUse>>())
     })
     .await;
-    host.interfaces = std::mem::take(&mut measure.host.cards);
+    host.interfaces = std::mem::take(&mut measure.host.nics);
     let assignments = context.desired.borrow().assignments.clone();
     let statuses = Arc::clone(&context.statuses.borrow());
     let containers = assignments.tasks.values().filter_map(|task| {

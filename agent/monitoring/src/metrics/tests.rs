@@ -58,7 +58,7 @@ fn task(cpu: u64) -> TaskUsageStats {
 }
 
 fn measure() -> NodeUsageStats {
-    let card = InterfaceUsageStats {
+    let nic = InterfaceUsageStats {
         received: 11,
         sent: 12,
     };
@@ -75,7 +75,7 @@ fn measure() -> NodeUsageStats {
             load: 0.25,
             memory: 4096,
             memory_available: 1024,
-            cards: BTreeMap::from([("eth0".to_string(), card)]),
+            nics: BTreeMap::from([("eth0".to_string(), nic)]),
             disks: BTreeMap::from([("/var/lib/docker".to_string(), disk)]),
             ..HostUsageStats::default()
         },
@@ -288,7 +288,7 @@ fn boards_for_cadvisor_get_this() {
         memory: "MemTotal: 4 kB\nActive(anon): 1 kB\nHugePages_Total: 0\n".to_string(),
         load: "0.10 0.20 0.30 1/200 4242\n".to_string(),
         disks: BTreeMap::from([("vda".to_string(), worked)]),
-        interfaces: measure().host.cards,
+        interfaces: measure().host.nics,
         root: Some((100, 40)),
         now: 1_700_000_100,
     };

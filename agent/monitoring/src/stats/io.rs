@@ -49,7 +49,7 @@ pub fn host(dirs: &[PathBuf], address: &str) -> HostUsageStats {
         swap_free: kilobytes("SwapFree"),
         received: nics.values().map(|nic| nic.received).sum(),
         sent: nics.values().map(|nic| nic.sent).sum(),
-        cards: nics,
+        nics,
         read: disks.values().map(|disk| disk.read).sum(),
         written: disks.values().map(|disk| disk.written).sum(),
         disks: disk_usage(dirs),

@@ -140,10 +140,10 @@ mod tests {
             link(1, "private", &["10.0.0.5", "10.9.0.1", "fe80::1"]),
             link(2, "public", &["203.0.113.5"]),
         ]);
-        let AddressChange::Unchanged(card) = detect_change(own, &NicsByAddress::new(), &before) else {
+        let AddressChange::Unchanged(nic) = detect_change(own, &NicsByAddress::new(), &before) else {
             panic!("it is there")
         };
-        detect_change(own, &NicsByAddress::from([(own, card)]), &node(links))
+        detect_change(own, &NicsByAddress::from([(own, nic)]), &node(links))
     }
 
     #[test]
@@ -203,12 +203,12 @@ mod tests {
         let look = |settled: &BTreeSet<IpAddr>, known: &NicsByAddress, addresses: &[&str]| {
             update_nics(&own, settled, known, &node(vec![link(1, "eth0", addresses)]))
         };
-        let (cards, _) = look(&BTreeSet::new(), &NicsByAddress::new(), &["10.0.0.5"]);
-        let (cards, has_moved) = look(&own, &cards, &["10.0.0.5", "10.0.0.7"]);
+        let (nics, _) = look(&BTreeSet::new(), &NicsByAddress::new(), &["10.0.0.5"]);
+        let (nics, has_moved) = look(&own, &nics, &["10.0.0.5", "10.0.0.7"]);
         assert!(!has_moved);
-        let (after, has_moved) = look(&own, &cards, &["10.0.0.7"]);
+        let (after, has_moved) = look(&own, &nics, &["10.0.0.7"]);
         assert!(has_moved);
-        assert_eq!(after, cards, "it is remembered until the node has moved");
+        assert_eq!(after, nics, "it is remembered until the node has moved");
     }
 
     #[test]

@@ -104,7 +104,7 @@ pub fn record_interfaces(
     if interfaces != recorded
         && let Err(error) = file.store(&interfaces)
     {
-        tracing::warn!(error = %chain(&error), "remember which network card has this node's address");
+        tracing::warn!(error = %chain(&error), "remember which network interface has this node's address");
     }
     has_moved
 }

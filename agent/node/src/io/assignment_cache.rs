@@ -1,4 +1,4 @@
-//! The assignment cache (`ledger.pb`) stores this node's assignments. The node follows them until a manager
+//! The assignment cache (`assignments.pb`) stores this node's assignments. The node follows them until a manager
 //! sends new ones. This module detects a file that is damaged or from another version. `state_store.rs`
 //! decides when to write, and handles a full disk.
 //!
@@ -21,10 +21,10 @@ use skep_model::desired_state::DesiredState;
 use skep_model::{Assignments, DenyList, DenyShard};
 
 const FORMAT_VERSION: u32 = 1;
-/// The max size of the deny list's shards in `ledger.pb`, in bytes.
+/// The max size of the deny list's shards in `assignments.pb`, in bytes.
 const MAX_INLINE_SHARD_BYTES: usize = 128 << 10;
 
-/// The stored form of the assignment cache (`ledger.pb`): the node's assignments and their Raft index.
+/// The stored form of the assignment cache (`assignments.pb`): the node's assignments and their Raft index.
 #[derive(Clone, PartialEq, Message)]
 struct Record {
     #[prost(uint32, tag = "1")]
@@ -50,7 +50,7 @@ pub struct AssignmentCache {
 impl AssignmentCache {
     pub fn new(state_dir: &Path) -> AssignmentCache {
         AssignmentCache {
-            path: state_dir.join("ledger.pb"),
+            path: state_dir.join("assignments.pb"),
             deny_path: state_dir.join("deny-list.pb"),
         }
     }
@@ -218,16 +218,16 @@ mod tests {
     #[test]
     fn what_is_stored_comes_back_unconfirmed() {
         let dir = tempfile::tempdir().unwrap();
-        let ledger = AssignmentCache::new(dir.path());
-        assert!(ledger.load("n1").assignments.is_empty());
-        ledger.store(&desired()).unwrap();
+        let cache = AssignmentCache::new(dir.path());
+        assert!(cache.load("n1").assignments.is_empty());
+        cache.store(&desired()).unwrap();
         let expected = DesiredState {
             complete: false,
             ..desired()
         };
-        assert_eq!(ledger.load("n1"), expected);
+        assert_eq!(cache.load("n1"), expected);
         // Left behind by an earlier membership.
-        assert!(ledger.load("n3").assignments.is_empty());
+        assert!(cache.load("n3").assignments.is_empty());
     }
 
     #[test]
@@ -284,7 +284,7 @@ mod tests {
                 let left = SimDisk::new(sim.image_after(steps).after(crash, &mut chance));
                 let found = AssignmentCache::new(left.root()).load("n1").index;
                 if !checksummed_file::list_damaged(left.root()).is_empty() {
-                    return Err(format!("{crash:?} after step {steps}: the ledger is damaged"));
+                    return Err(format!("{crash:?} after step {steps}: the cache is damaged"));
                 }
                 if !(acknowledged..=index).contains(&found) {
                     return Err(format!(
@@ -298,8 +298,8 @@ mod tests {
     }
 
     #[test]
-    fn search_disks_ledger() {
-        skep_sim::search("disks", "ledger", 0..50, |seed| crashes(seed).unwrap());
+    fn search_disks_cache() {
+        skep_sim::search("disks", "cache", 0..50, |seed| crashes(seed).unwrap());
     }
 
     #[test]
@@ -323,25 +323,25 @@ mod tests {
             master_key: "hunter2".into(),
             ..RepositoryAssignment::default()
         });
-        let ledger = AssignmentCache::new(dir.path());
-        ledger.store(&desired).unwrap();
-        let bytes = fs::read(dir.path().join("ledger.pb")).unwrap();
+        let cache = AssignmentCache::new(dir.path());
+        cache.store(&desired).unwrap();
+        let bytes = fs::read(dir.path().join("assignments.pb")).unwrap();
         assert!(!bytes.windows(7).any(|w| w == b"hunter2"));
-        assert_eq!(ledger.load("n1").assignments.len(), 1);
+        assert_eq!(cache.load("n1").assignments.len(), 1);
     }
 
     #[test]
-    fn a_torn_write_beside_the_ledger_does_no_harm_and_a_damaged_one_is_none() {
+    fn a_torn_write_beside_the_cache_does_no_harm_and_a_damaged_one_is_none() {
         let dir = tempfile::tempdir().unwrap();
-        let ledger = AssignmentCache::new(dir.path());
-        ledger.store(&desired()).unwrap();
-        fs::write(dir.path().join("ledger.pb.new"), b"torn").unwrap();
-        assert_eq!(ledger.load("n1").index, 7);
-        fs::write(dir.path().join("ledger.pb"), b"\xff\xff").unwrap();
-        let nothing = ledger.load("n1");
+        let cache = AssignmentCache::new(dir.path());
+        cache.store(&desired()).unwrap();
+        fs::write(dir.path().join("assignments.pb.new"), b"torn").unwrap();
+        assert_eq!(cache.load("n1").index, 7);
+        fs::write(dir.path().join("assignments.pb"), b"\xff\xff").unwrap();
+        let nothing = cache.load("n1");
         assert!(nothing.index == 0 && !nothing.complete);
         assert_eq!(
-            fs::read(dir.path().join("ledger.pb.damaged")).unwrap(),
+            fs::read(dir.path().join("assignments.pb.damaged")).unwrap(),
             b"\xff\xff"
         );
     }

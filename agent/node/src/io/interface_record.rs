@@ -1,4 +1,4 @@
-//! The file `cards.json`, which records the network interfaces that had this node's addresses. An address may
+//! The file `interfaces.json`, which records the network interfaces that had this node's addresses. An address may
 //! change while the node is off, and `core/replacement_address.rs` then needs this record to choose a
 //! replacement.
 
@@ -13,7 +13,7 @@ pub struct InterfaceFile(PathBuf);
 
 impl InterfaceFile {
     pub fn new(state_dir: &Path) -> InterfaceFile {
-        InterfaceFile(state_dir.join("cards.json"))
+        InterfaceFile(state_dir.join("interfaces.json"))
     }
 
     /// Returns an empty record if the file cannot be read. In that case, the node can follow an address
@@ -42,15 +42,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = InterfaceFile::new(dir.path());
         assert_eq!(file.load(), NicsByAddress::new());
-        let card = Nic {
+        let nic = Nic {
             name: "eth0".to_string(),
             mac: vec![2, 0, 0, 0, 0, 1],
             other_addresses: vec!["2001:db8::1".parse().unwrap()],
         };
-        let cards = NicsByAddress::from([("192.0.2.1".parse().unwrap(), card)]);
-        file.store(&cards).unwrap();
-        assert_eq!(file.load(), cards);
-        std::fs::write(dir.path().join("cards.json"), "{}").unwrap();
+        let nics = NicsByAddress::from([("192.0.2.1".parse().unwrap(), nic)]);
+        file.store(&nics).unwrap();
+        assert_eq!(file.load(), nics);
+        std::fs::write(dir.path().join("interfaces.json"), "{}").unwrap();
         assert_eq!(file.load(), NicsByAddress::new());
     }
 }

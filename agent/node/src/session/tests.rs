@@ -350,7 +350,7 @@ async fn let_others_run() {
 }
 
 #[test]
-fn assignments_are_in_the_ledger_before_the_node_acts_on_them() {
+fn assignments_are_in_the_cache_before_the_node_acts_on_them() {
     with_hanging_disk(async |node, _client, free| {
         assert_eq!(node.index(), 1);
         drop(free);

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn twins() -> LocalNetworks {
+    fn local_networks() -> LocalNetworks {
         let network = NetworkAssignment {
             network_id: "swarmid".to_string(),
             name: "app".to_string(),
@@ -147,7 +147,7 @@ mod tests {
                 "app": {"NetworkID": "e".repeat(64)}, "bridge": {"NetworkID": "b"},
             }},
         });
-        twins().rewrite_container(&mut container);
+        local_networks().rewrite_container(&mut container);
         assert_eq!(container["HostConfig"]["NetworkMode"], "app");
         assert_eq!(
             container["NetworkSettings"]["Networks"]["app"]["NetworkID"],
@@ -164,20 +164,23 @@ mod tests {
         let event =
             |action: &str| json!({"Type": "network", "Action": action, "Actor": {"ID": "e".repeat(64)}});
         let mut connect = event("connect");
-        assert!(twins().rewrite_event(&mut connect));
+        assert!(local_networks().rewrite_event(&mut connect));
         assert_eq!(connect["Actor"]["ID"], "swarmid");
-        assert!(!twins().rewrite_event(&mut event("create")));
+        assert!(!local_networks().rewrite_event(&mut event("create")));
         let mut other = json!({"Type": "container", "Action": "start"});
-        assert!(twins().rewrite_event(&mut other));
+        assert!(local_networks().rewrite_event(&mut other));
     }
 
     #[test]
     fn references() {
-        let twins = twins();
-        assert_eq!(twins.find_exact("app").unwrap().network_id, "swarmid");
-        assert_eq!(twins.find_exact(&"e".repeat(64)).unwrap().network_id, "swarmid");
-        assert_eq!(twins.engine_id("app"), Some("e".repeat(64)));
-        assert!(twins.find_exact("swarm").is_none());
-        assert_eq!(twins.by_prefix("swarm").count(), 1);
+        let local_networks = local_networks();
+        assert_eq!(local_networks.find_exact("app").unwrap().network_id, "swarmid");
+        assert_eq!(
+            local_networks.find_exact(&"e".repeat(64)).unwrap().network_id,
+            "swarmid"
+        );
+        assert_eq!(local_networks.engine_id("app"), Some("e".repeat(64)));
+        assert!(local_networks.find_exact("swarm").is_none());
+        assert_eq!(local_networks.by_prefix("swarm").count(), 1);
     }
 }

@@ -276,18 +276,18 @@ async fn what_is_no_container_joins_no_overlay() {
 }
 
 #[skep_sim_kernel::test]
-async fn twins_are_hidden() {
+async fn local_networks_are_hidden() {
     let served = manager().await;
     let app = served.network("app").await;
-    let twin = engine_id(&app);
+    let local_network = engine_id(&app);
     let local = json!({"Name": "bridge", "Id": "b".repeat(64), "Driver": "bridge", "Scope": "local"});
-    let network = json!({"Name": "app", "Id": twin, "Driver": "skep", "Scope": "local", "Containers": {"c1": {"Name": "box"}}});
+    let network = json!({"Name": "app", "Id": local_network, "Driver": "skep", "Scope": "local", "Containers": {"c1": {"Name": "box"}}});
     served
         .engine
         .respond_with("GET /networks", 200, json!([local, network]));
     served
         .engine
-        .respond_with(&format!("GET /networks/{twin}"), 200, network);
+        .respond_with(&format!("GET /networks/{local_network}"), 200, network);
     let listed = served.get("/networks").await;
     let seen: Vec<_> = listed
         .as_array()
@@ -301,7 +301,7 @@ async fn twins_are_hidden() {
         sorted,
         [("app", "swarm"), ("bridge", "local"), ("ingress", "swarm")]
     );
-    for reference in ["app", &app, &app[..6], &twin, &twin[..20]] {
+    for reference in ["app", &app, &app[..6], &local_network, &local_network[..20]] {
         let network = served.get(&format!("/networks/{reference}")).await;
         assert_eq!(
             (&network["Id"], &network["Driver"]),
@@ -310,7 +310,8 @@ async fn twins_are_hidden() {
         );
         assert_eq!(network["Containers"]["c1"]["Name"], "box");
     }
-    let container = json!({"Id": "c1", "NetworkSettings": {"Networks": {"app": {"NetworkID": twin}}}});
+    let container =
+        json!({"Id": "c1", "NetworkSettings": {"Networks": {"app": {"NetworkID": local_network}}}});
     served
         .engine
         .respond_with("GET /containers/c1/json", 200, container.clone());

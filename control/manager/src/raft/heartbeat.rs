@@ -46,7 +46,7 @@ pub fn spawn_on_thread(
         .build()?;
     let (ended, end) = oneshot::channel::<()>();
     std::thread::Builder::new()
-        .name("skep-pulse".to_string())
+        .name("skep-heartbeat".to_string())
         .spawn(move || {
             // The result is ignored: `None` only means that `stop` was cancelled.
             runtime.block_on(stop.run_until_cancelled(work));

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_answers_to_pulses_after_the_question_count() {
+    fn only_acks_of_heartbeats_after_the_request_count() {
         let rounds = Rounds::default();
         let earlier = rounds.begin(4);
         let asked = rounds.request(4);

@@ -24,7 +24,7 @@ use crate::ca::subject::parse_claims;
 
 /// The ALPN protocol of heartbeat connections. They use HTTP/2 like all others, but are served on a dedicated
 /// thread.
-pub const HEARTBEAT_ALPN: &[u8] = b"skep-pulses";
+pub const HEARTBEAT_ALPN: &[u8] = b"skep-heartbeats";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {

@@ -22,7 +22,7 @@ use crate::raft::store_encryption::{self, SealError};
 /// operation's name.
 pub const MARKER_FILE: &str = "unfinished";
 /// Name of the assignment cache file, which the agent writes.
-const ASSIGNMENT_CACHE_FILE: &str = "ledger.pb";
+const ASSIGNMENT_CACHE_FILE: &str = "assignments.pb";
 /// If any of these files exists, the node has data of a swarm.
 const SWARM_FILES: [&str; 5] = [NODE_FILE, CERT_FILE, ROOT_FILE, RAFT_DIR, ASSIGNMENT_CACHE_FILE];
 

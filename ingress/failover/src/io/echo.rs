@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_knock_that_comes_back_is_an_answer() {
+    fn only_a_returned_echo_is_a_response() {
         let echo_socket = EchoSocket::bind([127, 0, 0, 1].into()).unwrap();
         let node = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = node.local_addr().unwrap();

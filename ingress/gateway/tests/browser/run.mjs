@@ -9,7 +9,7 @@ import { fileURLToPath } from "node:url";
 import { cases } from "./cases.mjs";
 
 const { chromium } = createRequire(import.meta.url)("playwright-core");
-const PATIENCE = 45000;
+const TIMEOUT_MS = 45000;
 /** Debian's packages are for Debian's Python. */
 const PYTHON = "/usr/bin/python3";
 
@@ -24,7 +24,7 @@ const applications = [
 ];
 
 async function listening(port) {
-  for (const end = Date.now() + PATIENCE; Date.now() < end; await setTimeout(100)) {
+  for (const end = Date.now() + TIMEOUT_MS; Date.now() < end; await setTimeout(100)) {
     const socket = connect(port, address);
     const isOpen = await new Promise((resolve) => socket.on("connect", () => resolve(true)).on("error", () => resolve(false)));
     socket.destroy();
@@ -36,7 +36,7 @@ async function listening(port) {
 async function run(browser, name, test, scheme) {
   const context = await browser.newContext({ ignoreHTTPSErrors: true });
   const page = await context.newPage();
-  page.setDefaultTimeout(PATIENCE);
+  page.setDefaultTimeout(TIMEOUT_MS);
   const url = (host, path) => `${scheme}://${host}.test:${scheme === "https" ? https : http}${path}`;
   const failure = await test({ page, url, folder, isSecure: scheme === "https" }).then(() => "", (error) => error.stack);
   await context.close();

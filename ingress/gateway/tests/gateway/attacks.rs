@@ -18,7 +18,7 @@ use crate::stage::{Setting, Stage, until};
 /// Starts a gateway whose client timeouts are one second.
 async fn with_short_timeouts(task: &Task) -> Stage {
     let setting = Setting {
-        patience: Some(1000),
+        max_wait: Some(1000),
         ..Setting::new()
     };
     Stage::with(setting, feed(&[task])).await

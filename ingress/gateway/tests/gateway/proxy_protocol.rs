@@ -69,7 +69,7 @@ async fn a_slow_header_times_out() {
     let stage = trusting(
         "127.0.0.1",
         Setting {
-            patience: Some(200),
+            max_wait: Some(200),
             ..Setting::new()
         },
         &task,

@@ -33,7 +33,7 @@ pub struct Setting {
     /// The limit for one client.
     pub connections: u32,
     /// Replaces the client timeouts, in milliseconds.
-    pub patience: Option<u64>,
+    pub max_wait: Option<u64>,
     /// Replaces the container's memory limit, in bytes.
     pub memory: Option<u64>,
 }
@@ -57,7 +57,7 @@ impl Setting {
             http,
             https,
             connections: 1000,
-            patience: None,
+            max_wait: None,
             memory: None,
         }
     }
@@ -80,8 +80,8 @@ impl Setting {
 
     pub fn worker(&self) -> worker::Options {
         let mut times = worker::Timeouts::default();
-        if let Some(patience) = self.patience.map(Duration::from_millis) {
-            (times.head, times.idle, times.stall) = (patience, patience, patience);
+        if let Some(max_wait) = self.max_wait.map(Duration::from_millis) {
+            (times.head, times.idle, times.stall) = (max_wait, max_wait, max_wait);
         }
         worker::Options {
             feed: self.folder.join("feed.sock"),

@@ -129,7 +129,7 @@ impl MetricResults<'_> {
             (side.name.to_string(), entry)
         });
         json!({
-            "contest": self.comparison.name,
+            "comparison": self.comparison.name,
             "work": self.workload.name,
             "unit": self.metric.unit,
             "judged": self.comparison.subject,
@@ -220,7 +220,7 @@ pub fn build(comparisons: &[&Comparison], results: &Results) -> Report {
         .collect();
     let all = json!({
         "load": results.load().map(|load| json!({"median": load.p50, "max": load.max})),
-        "contests": all,
+        "comparisons": all,
         "alone": results.skep_only.iter().map(skep_only::Measurement::json).collect::<Vec<_>>(),
         "programs": packet_cost::json(&results.packet_cost),
         "watching": flows_overhead::json(&results.flows_overhead),

@@ -116,7 +116,7 @@ mod tests {
             let text = format!("service s{number}: <!channel>");
             HealthIssue::new(
                 &format!("s{number:02}"),
-                Finding::error("service", text, "mend it"),
+                Finding::error("service", text, "fix it"),
             )
         };
         memory.observe((0..count).map(fault).collect(), 0, 0);
@@ -129,7 +129,7 @@ mod tests {
         let begun = message(&due, "swarm1");
         assert_eq!(
             begun.text,
-            "Alert: service s0: ‹!channel› (since 1970-01-01T00:00:00Z)\n    fix: mend it"
+            "Alert: service s0: ‹!channel› (since 1970-01-01T00:00:00Z)\n    fix: fix it"
         );
         let told = serde_json::to_value(&begun).unwrap();
         assert_eq!(told["alerts"][0]["state"], "firing");

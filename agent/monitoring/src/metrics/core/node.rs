@@ -106,14 +106,14 @@ fn host(text: &mut TextEncoder, facts: &NodeMetrics) {
         "Written to the host's disks.",
     )
     .add(&[], host.written);
-    let help = "Received by the host's network cards.";
+    let help = "Received by the host's network interfaces.";
     let mut received = text.counter("skep_node_network_receive_bytes_total", help);
-    for (nic, stats) in &host.cards {
+    for (nic, stats) in &host.nics {
         received.add(&[("device", nic)], stats.received);
     }
-    let help = "Sent by the host's network cards.";
+    let help = "Sent by the host's network interfaces.";
     let mut sent = text.counter("skep_node_network_transmit_bytes_total", help);
-    for (nic, stats) in &host.cards {
+    for (nic, stats) in &host.nics {
         sent.add(&[("device", nic)], stats.sent);
     }
 }

@@ -71,7 +71,7 @@ fn records() -> DriverRecords {
 }
 
 #[test]
-fn only_twins_become_networks() {
+fn only_local_networks_become_networks() {
     let mut request = create_network("n1", "4097", false);
     request.options = None;
     assert_eq!(

@@ -151,7 +151,7 @@ async fn a_manager_that_died_a_moment_ago_does_not_count() {
         two.running.manager.leader().borrow().is_none()
     })
     .await;
-    until("the follower still hears pulses", || {
+    until("the follower still receives heartbeats", || {
         two.running.group().has_leader_contact()
     })
     .await;

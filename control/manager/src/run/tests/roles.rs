@@ -279,12 +279,12 @@ async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
             ..Default::default()
         };
         assert_eq!(client.append(append).await.is_ok(), is_answered);
-        let pulse = HeartbeatRequest {
+        let request = HeartbeatRequest {
             leader: one.running.raft_id,
             to,
             ..Default::default()
         };
-        assert_eq!(client.heartbeat(pulse).await.is_ok(), is_answered);
+        assert_eq!(client.heartbeat(request).await.is_ok(), is_answered);
         let ballot = VoteRequest {
             vote,
             to,

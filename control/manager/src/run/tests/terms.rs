@@ -150,10 +150,10 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
     let worker = one.join_worker().await.node_id;
     let dispatcher = one.dispatcher();
     let knows = || {
-        let pulse = dispatcher.liveness(&worker);
+        let liveness = dispatcher.liveness(&worker);
         [
-            pulse.last_heartbeat.is_some(),
-            pulse.reported.is_some(),
+            liveness.last_heartbeat.is_some(),
+            liveness.reported.is_some(),
             dispatcher.clock_offsets().contains_key(&worker),
             dispatcher.unreachable_peers().contains_key(&worker),
             dispatcher.applied_indexes().contains_key(&worker),

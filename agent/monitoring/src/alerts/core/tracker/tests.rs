@@ -9,7 +9,7 @@ const ALERT_DELAY_S: i64 = 120;
 
 fn fault(object: &str) -> HealthIssue {
     let text = format!("service {object} lacks tasks");
-    HealthIssue::new(object, Finding::warning("service", text, "mend it"))
+    HealthIssue::new(object, Finding::warning("service", text, "fix it"))
 }
 
 /// A leader, and a webhook server that accepts every message.

@@ -261,7 +261,7 @@ fn of_two_equal_rules_the_guarded_one_counts() {
 }
 
 #[test]
-fn pages_of_traefik_open_no_door() {
+fn pages_of_traefik_expose_nothing() {
     let with = |service: &str, more: &[&str]| {
         let service = format!("routers.api.service={service}");
         let api = web(
