@@ -235,6 +235,7 @@ fn host_config(
     dns.nameservers
         .extend(context.docker_upstream.map(|address| address.to_string()));
     let devices = devices::devices(spec, context)?;
+    let mounts = mounts(spec, context)?;
     Ok(HostConfig {
         nano_cpus: above_zero(limits.nano_cpus),
         memory: above_zero(limits.memory),
@@ -246,7 +247,8 @@ fn host_config(
         init: spec.init,
         ulimits: Some(ulimits.collect::<Vec<_>>()).filter(|u| !u.is_empty()),
         log_config,
-        mounts: Some(mounts(spec, context)?),
+        mounts: Some(mounts.mounts),
+        binds: non_empty_list(&mounts.binds),
         devices: devices.mappings,
         device_requests: devices.requests,
         port_bindings: Some(port_bindings(task)),

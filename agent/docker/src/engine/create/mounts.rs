@@ -12,8 +12,17 @@ use skep_orchestrator::docker_socket;
 
 use super::context::{CreateError, NodeContext};
 
+/// The minor API version that added `BindOptions.CreateMountpoint`.
+const CREATE_MOUNTPOINT_SINCE: usize = 42;
+
+/// The values of `HostConfig.Mounts` and `HostConfig.Binds`.
+pub struct Mounts {
+    pub mounts: Vec<Mount>,
+    pub binds: Vec<String>,
+}
+
 /// Builds all mounts of a task's container. Fails if the node's Engine is too old for a mount option.
-pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Vec<Mount>, CreateError> {
+pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Mounts, CreateError> {
     let mut mounts = Vec::with_capacity(spec.mounts.len() + context.files.len() + 1);
     for requested in &spec.mounts {
         mounts.push(mount(requested, spec, context)?);
@@ -31,7 +40,37 @@ pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Vec<Mount>,
             });
         }
     }
-    Ok(mounts)
+    let mut binds = Vec::new();
+    if context.api_minor < CREATE_MOUNTPOINT_SINCE {
+        let creates_source = |mount: &mut Mount| {
+            let options = mount.bind_options.as_ref();
+            options.is_some_and(|options| options.create_mountpoint == Some(true))
+        };
+        for mount in mounts.extract_if(.., creates_source) {
+            binds.push(legacy_bind(mount).ok_or(CreateError::EngineTooOld {
+                option: "creating the source of this bind mount",
+                since: CREATE_MOUNTPOINT_SINCE,
+                have: context.api_minor,
+            })?);
+        }
+    }
+    Ok(Mounts { mounts, binds })
+}
+
+/// Converts a bind mount to the syntax of `docker run --volume`, with which every Engine creates a missing
+/// source. Returns `None` if that syntax cannot express the mount.
+fn legacy_bind(mount: Mount) -> Option<String> {
+    let options = mount.bind_options?;
+    let source = mount.source?;
+    let target = mount.target?;
+    if source.contains(':') || target.contains(':') || options.non_recursive == Some(true) {
+        return None;
+    }
+    let access = if mount.read_only == Some(true) { "ro" } else { "rw" };
+    let propagation = options
+        .propagation
+        .map_or_else(String::new, |mode| format!(",{mode}"));
+    Some(format!("{source}:{target}:{access}{propagation}"))
 }
 
 fn file_mount(path: &Path, target: &str) -> Mount {
@@ -127,11 +166,6 @@ fn mismatched_options(mount: &MountSpec, kind: MountKind) -> Option<&'static str
 /// api/docs/CHANGELOG.md.
 fn check_api_version(requested: &MountSpec, have: usize) -> Result<(), CreateError> {
     let options = [
-        (
-            requested.bind.create_mountpoint,
-            42,
-            "making the source of a bind mount",
-        ),
         (
             requested.bind.read_only_force_recursive,
             44,

@@ -300,6 +300,38 @@ fn what_the_engine_would_leave_out_is_refused() {
 }
 
 #[test]
+fn an_old_engine_creates_the_source_of_a_bind_mount() {
+    let host_config = |source: &str, api_minor| {
+        let mut mount = MountSpec {
+            kind: MountKind::Bind as i32,
+            source: source.into(),
+            target: "/data".into(),
+            read_only: true,
+            ..MountSpec::default()
+        };
+        mount.bind.create_mountpoint = true;
+        mount.bind.propagation = skep_model::Propagation::Rslave as i32;
+        let mut task = task();
+        task.spec.container.mounts = vec![mount];
+        let context = NodeContext {
+            api_minor,
+            ..context()
+        };
+        create_params(&task, &context).map(|params| params.body.host_config.unwrap())
+    };
+    let is_data = |mount: &bollard::models::Mount| mount.target.as_deref() == Some("/data");
+    let old = host_config("/srv/data", 41).unwrap();
+    assert_eq!(old.binds.unwrap(), ["/srv/data:/data:ro,rslave"]);
+    assert!(!old.mounts.unwrap().iter().any(is_data));
+    let new = host_config("/srv/data", 42).unwrap();
+    assert!(new.binds.is_none() && new.mounts.unwrap().iter().any(is_data));
+    assert!(matches!(
+        host_config("/srv/a:b", 41),
+        Err(CreateError::EngineTooOld { .. })
+    ));
+}
+
+#[test]
 fn what_cannot_be_made_is_refused_by_name() {
     let mut host_port = task();
     host_port.ports = vec![PortConfig {
