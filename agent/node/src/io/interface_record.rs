@@ -1,6 +1,6 @@
-//! The file `interfaces.json`, which records the network interfaces that had this node's addresses. An address may
-//! change while the node is off, and `core/replacement_address.rs` then needs this record to choose a
-//! replacement.
+//! The file `interfaces.json`, which records the network interfaces that had this node's addresses. An
+//! address may change while the node is off, and `core/replacement_address.rs` then needs this record to
+//! choose a replacement.
 
 use std::io;
 use std::path::{Path, PathBuf};
