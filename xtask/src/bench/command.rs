@@ -13,7 +13,7 @@ pub enum Benchmark {
     Ingress(ingress::Options),
     /// Compares the control plane's speed in common operations with Docker Swarm mode.
     Control(control::Options),
-    /// Compares the HTTP gateway's CPU time and memory with HAProxy, nginx, Caddy and Traefik.
+    /// Compares the HTTP gateway's CPU time and memory with pingora, HAProxy, nginx, Caddy and Traefik.
     Gateway(gateway::Options),
     /// Compares the cost of container-to-container traffic with Docker's overlay, and with the kernel's
     /// bridge and VXLAN.
