@@ -391,7 +391,8 @@ impl RaftNetwork<TypeConfig> for Connection {
         }
         let entries = &rpc.entries[..self.append_limit.count(rpc.entries.iter().map(entry_bytes))];
         let response = self.append(&rpc, rpc.prev_log_id, entries).await;
-        if let Err(RPCError::Network(_)) = response {
+        // Any error may be a timeout: tonic reports an expired `grpc-timeout` as `Cancelled`.
+        if response.is_err() && entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND_BYTES {
             self.append_limit.restart();
         }
         match response? {
