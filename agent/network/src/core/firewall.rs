@@ -102,7 +102,7 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 /// - No container reaches the node's loopback, and no other host reaches a port that is published there.
 /// - Connections into an overlay can be opened from outside only through a published port.
 /// - A container with egress rules can only reply on its host-mode ports (see [`REPLY_ONLY_MARK`]).
-/// - A container with network rules reaches published ports as an outside client (see [`confined_chains`]).
+/// - A confined container reaches published ports as an outside client (see [`confined_chains`]).
 /// - VXLAN packets between nodes bypass conntrack, which would take more time than the VXLAN device itself.
 /// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
 /// - No container reaches another node's VXLAN device. The container's packets would have this node's address
@@ -202,12 +202,13 @@ table inet {TABLE} {{
     )
 }
 
-/// Matches the packets of a container with network rules to a node or a floating IP.
+/// Matches the packets of a confined container to a node or a floating IP. A container is *confined* if it is
+/// on an isolated network or has egress rules.
 fn is_confined() -> String {
     format!("meta mark {CONFINED_MARK:#x}")
 }
 
-/// Returns the chains that keep a container with network rules from reaching published ports with its node's
+/// Returns the chains that keep a confined container from reaching published ports with its node's
 /// address. Its connections enter the mesh on this node, whichever node it dials, and get the source
 /// [`confined_source`]. That translation exists only for IPv4, so IPv6 connections are refused.
 fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
@@ -230,7 +231,7 @@ fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
     )
 }
 
-/// The address with which a node's containers with network rules reach published ports. It is in
+/// The address with which a node's confined containers reach published ports. It is in
 /// 198.18.0.0/15, which is reserved (RFC 2544) but not private, so a list of private ranges does not admit
 /// it. Each node has its own address, because the mesh tells flows apart by their source.
 fn confined_source(node_index: u32) -> Ipv4Addr {

@@ -1,7 +1,7 @@
 //! Limits the size of the next append to one member, like TCP's slow start. Only confirmed appends count as
 //! progress, so a member behind a slow link needs small ones.
 
-/// The limit after a restart, in bytes. The slowest supported link needs one second for it.
+/// The limit that [`AppendLimit::restart`] sets, in bytes. The slowest supported link needs one second.
 const INITIAL_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -11,7 +11,7 @@ impl AppendLimit {
     pub const NONE: AppendLimit = AppendLimit(u64::MAX);
 
     /// Starts with small appends. Call this for an empty log, so that a join shows progress. Also call it
-    /// after a timeout, because every retry of the same append would time out, too.
+    /// after a large append has failed, because on a slow link every retry of it would time out.
     pub fn restart(&mut self) {
         self.0 = INITIAL_BYTES;
     }
