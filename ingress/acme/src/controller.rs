@@ -213,10 +213,10 @@ impl Controller {
         };
         match step {
             Step::Remove { .. } => Ok(()),
-            Step::Begin { names } => self.create_order(&names, &Progress::new(&server.url)).await,
+            Step::Begin { names } => self.create_order(context, &names, Progress::new(&server.url)).await,
             Step::Split { order, parts } => {
-                for (names, progress) in &parts {
-                    self.create_order(names, progress).await?;
+                for (names, progress) in parts {
+                    self.create_order(context, &names, progress).await?;
                 }
                 let reason = "its names are ordered apart";
                 Ok(self
@@ -269,9 +269,10 @@ impl Controller {
         }
     }
 
-    async fn create_order(&self, names: &Names, progress: &Progress) -> Result<(), StepError> {
+    async fn create_order(&self, context: &PassContext, names: &Names, mut progress: Progress) -> Result<(), StepError> {
+        progress.provider_version = context.inventory.dns_challenges.version(names);
         let key = KeyPair::generate()?.serialize_pem();
-        Ok(self.store.create_order(names, key, progress).await?)
+        Ok(self.store.create_order(names, key, &progress).await?)
     }
 
     async fn place_order(

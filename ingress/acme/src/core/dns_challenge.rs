@@ -107,9 +107,13 @@ impl DnsChallenges {
         suffixes(name).find_map(|domain| self.0.get(domain))
     }
 
-    /// Whether the name's provider was set after this Raft index.
-    pub fn has_changed_since(&self, name: &str, version: u64) -> bool {
-        self.find(name).is_some_and(|stored| stored.version > version)
+    /// Returns the Raft index at which a provider of one of these names was last set.
+    ///
+    /// An attempt stores this version to detect a later change. The index of the attempt's own result cannot
+    /// serve, because the user may replace the provider while the attempt runs.
+    pub fn version<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> Option<u64> {
+        let challenges = names.into_iter().filter_map(|name| self.find(name));
+        challenges.map(|stored| stored.version).max()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &StoredDnsChallenge> {

@@ -32,6 +32,8 @@ pub struct DnsRecord {
     pub removal_error: Option<String>,
     /// The earliest time for the next attempt to remove the record, in Unix seconds.
     pub remove_at: i64,
+    /// The [`DnsChallenges::version`] with which the removal failed.
+    pub provider_version: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -82,16 +84,17 @@ pub fn delay(age_s: i64, reason: &str) -> Delay {
 impl StoredRecord {
     /// Whether a record without an order should be removed now. New credentials end the backoff.
     pub fn is_removal_due(&self, challenges: &DnsChallenges, now: i64) -> bool {
-        now >= self.record.remove_at || challenges.has_changed_since(&self.record.domain, self.version)
+        now >= self.record.remove_at || challenges.version([&self.record.domain]) != self.record.provider_version
     }
 
     /// The record after a failed removal, or `None` if it is time to give up.
-    pub fn removal_failed(&self, error: String, now: i64) -> Option<DnsRecord> {
+    pub fn removal_failed(&self, challenges: &DnsChallenges, error: String, now: i64) -> Option<DnsRecord> {
         (now - self.created_at < REMOVAL_TIMEOUT).then(|| DnsRecord {
             // The record may be gone despite the error. An order that gets the same value must add it again.
             added_at: None,
             removal_error: Some(error),
             remove_at: now + REMOVAL_RETRY_DELAY,
+            provider_version: challenges.version([&self.record.domain]),
             ..self.record.clone()
         })
     }
@@ -110,19 +113,26 @@ mod tests {
 
     #[test]
     fn a_removal_is_retried_for_a_day() {
-        let mut stored = StoredRecord {
-            version: 5,
-            ..StoredRecord::default()
-        };
+        let mut stored = StoredRecord::default();
         stored.record.domain = "*.example.com".into();
         stored.record.added_at = Some(1);
         let old = DnsChallenges::for_tests(&[("example.com", 4)]);
         assert!(stored.is_removal_due(&old, 10));
-        stored.record = stored.removal_failed("refused".into(), 10).unwrap();
+        stored.record = stored.removal_failed(&old, "refused".into(), 10).unwrap();
         assert_eq!(stored.record.added_at, None);
         assert!(!stored.is_removal_due(&old, 609));
         assert!(stored.is_removal_due(&old, 610));
-        assert!(stored.is_removal_due(&DnsChallenges::for_tests(&[("example.com", 6)]), 11));
-        assert_eq!(stored.removal_failed("refused".into(), 24 * 3600), None);
+        assert_eq!(stored.removal_failed(&old, "refused".into(), 24 * 3600), None);
+    }
+
+    #[test]
+    fn a_provider_that_is_set_during_a_failing_removal_ends_the_backoff() {
+        let old = DnsChallenges::for_tests(&[("example.com", 4)]);
+        let new = DnsChallenges::for_tests(&[("example.com", 6)]);
+        let mut stored = StoredRecord::default();
+        stored.record.domain = "example.com".into();
+        stored.record = stored.removal_failed(&old, "refused".into(), 10).unwrap();
+        stored.version = 7;
+        assert!(stored.is_removal_due(&new, 11));
     }
 }

@@ -34,6 +34,9 @@ pub struct Progress {
     /// failure was not about names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<Names>,
+    /// The version of the names' DNS providers when the order was created. `None` if no name had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provider_version: Option<u64>,
 }
 
 impl Progress {
@@ -71,6 +74,7 @@ impl Progress {
             error: error.chars().take(MAX_ERROR_CHARS).collect(),
             next_at: retry_at.max(now + delay),
             refused: None,
+            provider_version: self.provider_version,
         }
     }
 

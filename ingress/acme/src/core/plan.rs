@@ -238,12 +238,10 @@ impl<'s, 'a> Planner<'s, 'a> {
         })
     }
 
-    /// Whether the user has set a DNS provider since the order's last change. The order then starts again,
+    /// Whether the user has changed a DNS provider since the order was created. The order then starts again,
     /// so that corrected credentials take effect at once.
     fn has_new_provider(&self, order: &Order) -> bool {
-        let challenges = &self.input.inventory.dns_challenges;
-        let mut names = order.names.iter();
-        names.any(|name| challenges.has_changed_since(name, order.version))
+        self.input.inventory.dns_challenges.version(&order.names) != order.progress.provider_version
     }
 
     /// Whether an order is still needed. Once an order has been sent to the server, it continues while any of

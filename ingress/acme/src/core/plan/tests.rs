@@ -121,12 +121,14 @@ fn only_missing_names_are_ordered() {
 #[test]
 fn a_new_dns_provider_ends_the_backoff_of_an_order() {
     let mut failed = order("o", "*.example.com", "");
+    failed.progress.provider_version = Some(4);
     failed.progress = failed.progress.failed("wrong token", 0, None);
-    failed.version = 5;
+    // The failure is stored after the new provider.
+    failed.version = 7;
     let steps = |provider| {
         let inventory = Inventory {
             orders: vec![failed.clone()],
-            dns_challenges: DnsChallenges::for_tests(&[provider]),
+            dns_challenges: DnsChallenges::for_tests(&[("example.com", 4), provider]),
             ..Inventory::default()
         };
         plan_on_day(0, Some(SERVER), &["*.example.com"], &inventory)
