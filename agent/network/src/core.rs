@@ -29,6 +29,7 @@
 //! - [`dns_records`], [`dns_zones`]: the names that containers and external clients can resolve.
 //! - [`floating_ips`]: chooses the interface for each floating IP.
 //! - [`firewall`]: the text of the node's nftables table.
+//! - [`iptables_rules`]: Skep's rules in the iptables chains of other programs.
 //! - [`port_forwarding`]: the rules that forward published ports to other hosts during a migration from
 //!   Docker Swarm.
 //! - [`rule_loss`]: detects that another program removed the node's table, or rules that accept Skep's
@@ -49,6 +50,7 @@ pub mod dns_records;
 pub(crate) mod dns_zones;
 pub mod driver_records;
 pub(crate) mod firewall;
+pub(crate) mod iptables_rules;
 pub(crate) mod floating_ips;
 pub(crate) mod flow_summary;
 pub(crate) mod flow_table_warning;

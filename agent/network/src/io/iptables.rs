@@ -1,6 +1,6 @@
 //! Runs `iptables` to let Skep's packets pass, with rules in Docker's chain DOCKER-USER or in FORWARD.
-//! `core/firewall.rs` defines the rules and chooses the chain. `firewall_watcher.rs` decides how often the
-//! rules are checked.
+//! `core/iptables_rules.rs` defines the rules and chooses the chain. `firewall_watcher.rs` decides how often
+//! the rules are checked.
 //!
 //! An accept in our own table cannot override FORWARD's DROP policy, because a packet must pass every base
 //! chain of a hook (nft(8)).
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::core::firewall::{
+use crate::core::iptables_rules::{
     Chain, bridged_rule, chain_for_rules, forwarded_rule, is_forwarded_rule_first, is_own_rule, may_block,
 };
 use crate::core::tool_errors::first_error;

@@ -1,0 +1,185 @@
+//! Skep's rules in the iptables chains of other programs, such as Docker and ufw. They let Skep's packets pass.
+//! `io/iptables.rs` runs `iptables`.
+
+use crate::core::constants::RESOLVER;
+use crate::core::links::{HOST_NAME, NAME_PREFIX};
+use crate::core::port_forwarding::host::MARK_ACCEPTED;
+
+/// An iptables chain that Skep's packets must pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Chain {
+    /// The chain that Docker provides for the rules of other programs. Docker's nftables backend (Engine 29)
+    /// has no such chain.
+    DockerUser,
+    Forward,
+    Input,
+    Output,
+}
+
+impl Chain {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Chain::DockerUser => "DOCKER-USER",
+            Chain::Forward => "FORWARD",
+            Chain::Input => "INPUT",
+            Chain::Output => "OUTPUT",
+        }
+    }
+
+    /// Returns the `iptables` arguments for each of our rules in this chain. The arguments omit the command
+    /// and the chain's name.
+    pub fn rules(self) -> Vec<Vec<String>> {
+        match self {
+            Chain::DockerUser | Chain::Forward => accept_rules().to_vec(),
+            Chain::Input => vec![resolver_rule()],
+            Chain::Output => vec![mesh_rule()],
+        }
+    }
+}
+
+/// Whether a policy or another program's rule may block packets. `listed` is the output of
+/// `iptables -S CHAIN`.
+pub fn may_block(chain: Chain, listed: &str) -> bool {
+    let accepts = format!("-P {} ACCEPT", chain.name());
+    !listed
+        .lines()
+        .all(|line| is_own_rule(line) || line.trim().is_empty() || line == accepts)
+}
+
+/// Chooses the iptables chain for Skep's accept rules, given the output of `iptables -S FORWARD`. Returns
+/// DOCKER-USER if that chain is in use. Otherwise returns FORWARD if a rule or policy there may block
+/// packets. Such a policy may come from ufw, or from Docker before it was switched to nftables.
+pub fn chain_for_rules(forward: &str) -> Option<Chain> {
+    let jump = format!("-j {}", Chain::DockerUser.name());
+    if forward.lines().any(|line| line.ends_with(&jump)) {
+        return Some(Chain::DockerUser);
+    }
+    may_block(Chain::Forward, forward).then_some(Chain::Forward)
+}
+
+/// Whether a line of `iptables -S` is one of `accept_rules`.
+pub fn is_own_rule(line: &str) -> bool {
+    // Some versions of iptables print the comment in quotes.
+    line.replace('"', "").contains(&format!("--comment {COMMENT} "))
+}
+
+/// The comment that marks our rules.
+const COMMENT: &str = "skep";
+
+/// The comment that marks [`forwarded_rule`].
+const FORWARDED_COMMENT: &str = "skep-move";
+
+/// The `iptables` arguments of the rule that accepts connections which another host forwards during a
+/// migration (`port_forwarding/`). That host has already checked the client.
+pub fn forwarded_rule() -> Vec<String> {
+    let rule = format!(
+        "-m connmark --mark {MARK_ACCEPTED:#x}/{MARK_ACCEPTED:#x} -m comment --comment {FORWARDED_COMMENT} -j ACCEPT"
+    );
+    rule.split(' ').map(str::to_string).collect()
+}
+
+/// Whether [`forwarded_rule`] comes before all rules of other programs in the output of `iptables -S CHAIN`.
+pub fn is_forwarded_rule_first(listed: &str) -> bool {
+    let mut rules = listed
+        .lines()
+        .filter(|line| line.starts_with("-A ") && !is_own_rule(line));
+    rules.next().is_some_and(|rule| rule.contains(FORWARDED_COMMENT))
+}
+
+/// The `ip6tables` arguments of the rule that accepts bridged frames. [`is_own_rule`] deliberately does not
+/// match this rule, because it must stay as long as the chain's policy is DROP.
+pub fn bridged_rule() -> Vec<String> {
+    let rule = "-m physdev --physdev-is-bridged -m comment --comment skep-bridged -j ACCEPT";
+    rule.split(' ').map(str::to_string).collect()
+}
+
+/// The rule that lets containers reach their node's DNS and metrics.
+fn resolver_rule() -> Vec<String> {
+    let any = format!("{NAME_PREFIX}+");
+    let resolver = RESOLVER.to_string();
+    let args = [
+        "-i",
+        &any,
+        "-d",
+        &resolver,
+        "-m",
+        "comment",
+        "--comment",
+        COMMENT,
+        "-j",
+        "ACCEPT",
+    ];
+    args.map(str::to_string).to_vec()
+}
+
+/// The rule that lets the node's processes reach published ports. It is needed because Oracle's OS images
+/// reject all output to link-local addresses.
+fn mesh_rule() -> Vec<String> {
+    let rule = format!("-o {HOST_NAME} -d 169.254.0.0/16 -m comment --comment {COMMENT} -j ACCEPT");
+    rule.split(' ').map(str::to_string).collect()
+}
+
+/// The rules that let our packets pass. Containers may send anything, but receive only replies and translated
+/// connections.
+fn accept_rules() -> [Vec<String>; 2] {
+    let any = format!("{}+", NAME_PREFIX);
+    let comment = ["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];
+    let rule = |head: &[&str]| head.iter().chain(&comment).map(ToString::to_string).collect();
+    [
+        rule(&["-i", &any]),
+        rule(&[
+            "-o",
+            &any,
+            "-m",
+            "conntrack",
+            "--ctstate",
+            "RELATED,ESTABLISHED,DNAT",
+        ]),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ufw_does_not_block_container_dns() {
+        let own = "-A INPUT -d 169.254.1.53/32 -i skep+ -m comment --comment skep -j ACCEPT";
+        assert!(!may_block(Chain::Input, &format!("-P INPUT ACCEPT\n{own}\n")));
+        assert!(is_own_rule(&own.replace(" skep ", " \"skep\" ")));
+        assert!(may_block(
+            Chain::Input,
+            "-P INPUT DROP\n-A INPUT -j ufw-before-input\n"
+        ));
+        assert_eq!(Chain::Input.rules()[0][..4].join(" "), "-i skep+ -d 169.254.1.53");
+    }
+
+    #[test]
+    fn rules_go_into_the_blocking_chain() {
+        let own = "-A FORWARD -i skep+ -m comment --comment skep -j ACCEPT";
+        let reject = "-A FORWARD -j REJECT --reject-with icmp-host-prohibited";
+        for (forward, chain) in [
+            // These cases are Docker with iptables, before version 28 and since version 28.
+            (
+                "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-ISOLATION-STAGE-1",
+                Some(Chain::DockerUser),
+            ),
+            (
+                "-P FORWARD ACCEPT\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-FORWARD",
+                Some(Chain::DockerUser),
+            ),
+            // These cases are Docker with nftables, both alone and together with ufw or other rules.
+            ("-P FORWARD ACCEPT", None),
+            ("", None),
+            (
+                "-P FORWARD DROP\n-A FORWARD -j ufw-before-forward",
+                Some(Chain::Forward),
+            ),
+            (&format!("-P FORWARD ACCEPT\n{reject}"), Some(Chain::Forward)),
+            // Nothing blocks packets any more, but our rules are still there.
+            (&format!("-P FORWARD ACCEPT\n{own}"), None),
+        ] {
+            assert_eq!(chain_for_rules(forward), chain, "{forward}");
+        }
+    }
+}
