@@ -48,7 +48,7 @@ use std::time::Duration;
 
 use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
 use skep_failover::{LeaseStatus, Probe};
-use skep_model::{Flow, PolicyViolation};
+use skep_model::{Address, Flow, PolicyViolation};
 use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -194,6 +194,11 @@ impl Network {
     /// fragmentation.
     pub fn mtu(&self) -> watch::Receiver<u32> {
         self.reports.mtu.clone()
+    }
+
+    /// The value of [`skep_model::NodeDescription::other_addresses`]. `None` until the interfaces were read.
+    pub fn other_addresses(&self) -> watch::Receiver<Option<Vec<Address>>> {
+        self.reports.other_addresses.clone()
     }
 
     /// The result of the test whether packets with another node's source address reach this node.

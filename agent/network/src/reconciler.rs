@@ -22,7 +22,7 @@ use skep_ebpf_loader::{
 use skep_failover::{DEFAULT_PORT, Lease, Peer, ProbeSpec};
 use skep_host::core::address::DEFAULT_PORT as CONTROL_PORT;
 use skep_host::error_format::chain;
-use skep_model::Assignments;
+use skep_model::{Address, Assignments};
 use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::block_in_place;
@@ -39,7 +39,7 @@ use crate::core::ports::{Port, group_by_cause, protocol_name, published_ports};
 use crate::core::probe_keys::probe_keys;
 use crate::core::problems::{self, Problem, Problems};
 use crate::core::tables::{self, Inputs};
-use crate::core::uplinks::{other_addresses, primary_addresses, source_address, uplinks};
+use crate::core::uplinks::{other_addresses, primary_addresses, reported_addresses, source_address, uplinks};
 use crate::core::{allow_lists, dns_records, peer_addresses, port_forwarding, source_ports};
 use crate::deny_list::DenyListWriter;
 use crate::driver::{ApplyRequest, Driver};
@@ -114,6 +114,8 @@ pub struct Sinks {
     pub probe_input: watch::Sender<Arc<ProbeSpec>>,
     pub local_ingress: watch::Sender<Arc<LocalIngress>>,
     pub mtu: watch::Sender<u32>,
+    /// See [`crate::Network::other_addresses`].
+    pub other_addresses: watch::Sender<Option<Vec<Address>>>,
     /// The names of the host's bridges.
     pub bridges: watch::Sender<BTreeSet<String>>,
 }
@@ -126,6 +128,7 @@ pub struct ReconcilerReports {
     pub outage: watch::Receiver<String>,
     pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
     pub mtu: watch::Receiver<u32>,
+    pub other_addresses: watch::Receiver<Option<Vec<Address>>>,
 }
 
 impl Sinks {
@@ -140,6 +143,7 @@ impl Sinks {
             probe_input: watch::Sender::default(),
             local_ingress: watch::Sender::default(),
             mtu: watch::Sender::new(mtu),
+            other_addresses: watch::Sender::default(),
             bridges: watch::Sender::default(),
         };
         let reports = ReconcilerReports {
@@ -148,6 +152,7 @@ impl Sinks {
             outage: sinks.outage.subscribe(),
             local_ingress: sinks.local_ingress.subscribe(),
             mtu: sinks.mtu.subscribe(),
+            other_addresses: sinks.other_addresses.subscribe(),
         };
         (sinks, reports)
     }
@@ -337,6 +342,10 @@ impl NetworkReconciler {
             &bridges.foreign,
         );
         let local_addresses = primary_addresses(&uplinks);
+        let floating_ips = desired.assignments.floating_ips.values();
+        let floating_ips: Vec<IpAddr> = floating_ips.map(|floating_ip| floating_ip.address.ip()).collect();
+        let reported = reported_addresses(&uplinks, self.config.data_path_address, &floating_ips);
+        publish(&self.sinks.other_addresses, Some(reported));
         let conflicts = self.driver.restore_ports(&snapshot).await;
         problems.extend(
             conflicts

@@ -75,6 +75,12 @@ impl Member {
         if let Some(nat) = nat::load_current(&context.state_dir) {
             channels.set_nat(nat);
         }
+        // Until the network is up, the node repeats its last addresses, so that other nodes' policy keeps them.
+        if let Some(cached) = start.desired.assignments.peers.get(&channels.node_id) {
+            channels
+                .reporter()
+                .update(|condition| condition.other_addresses.clone_from(&cached.other_addresses));
+        }
         channels.desired.send_replace(DesiredState {
             node_id: channels.node_id.clone(),
             ..start.desired

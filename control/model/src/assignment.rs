@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
@@ -139,9 +140,18 @@ pub struct PeerAssignment {
     /// The node's label `skep.network.site`.
     #[prost(string, optional, tag = "11")]
     pub site: Option<String>,
-    /// The node's advertised address, if the node has a separate data path address.
-    #[prost(message, optional, tag = "15")]
-    pub advertised_address: Option<Address>,
+    /// [`NodeDescription::other_addresses`], and the advertised address if it differs from `underlay`.
+    #[prost(message, repeated, tag = "15")]
+    pub other_addresses: Vec<Address>,
+}
+
+impl PeerAssignment {
+    /// Returns all known addresses of the node, possibly with duplicates. They do not authenticate a packet.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let others = self.other_addresses.iter().chain(&self.client_addresses);
+        let others = others.chain(&self.local_address).map(|address| address.ip());
+        others.chain(crate::parse_ip(&self.underlay))
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -278,6 +278,15 @@ pub struct NodeDescription {
     /// otherwise.
     #[prost(string, tag = "15")]
     pub local_address: String,
+    /// The addresses of the node's uplinks, without its data path address and floating IPs. Managers use the
+    /// first [`Self::MAX_OTHER_ADDRESSES`].
+    #[prost(message, repeated, tag = "16")]
+    pub other_addresses: Vec<Address>,
+}
+
+impl NodeDescription {
+    /// The limit keeps the addresses of 1,000 nodes within one eBPF map.
+    pub const MAX_OTHER_ADDRESSES: usize = 32;
 }
 
 /// A node's public WireGuard key. A node has two keys while a new key replaces the old key.

@@ -241,6 +241,9 @@ fn peer_assignment(node: &Node) -> PeerAssignment {
     } else {
         &node.data_path_address
     };
+    let reported = description.into_iter().flat_map(|d| &d.other_addresses);
+    let reported = reported.copied().take(NodeDescription::MAX_OTHER_ADDRESSES);
+    let advertised = node.address.parse().ok().filter(|_| node.address != *underlay);
     PeerAssignment {
         node_id: node.id.clone(),
         index: node.index,
@@ -252,7 +255,7 @@ fn peer_assignment(node: &Node) -> PeerAssignment {
         client_addresses: dns_zones::client_addresses(&node.spec.labels),
         local_address: description.and_then(|d| d.local_address.parse().ok()),
         site: node.spec.labels.get(SITE_LABEL).cloned(),
-        advertised_address: node.address.parse().ok().filter(|_| node.address != *underlay),
+        other_addresses: Vec::from_iter(BTreeSet::from_iter(reported.chain(advertised))),
     }
 }
 

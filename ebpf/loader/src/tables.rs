@@ -57,6 +57,9 @@ pub struct Tables {
     /// Maps the public address of each node behind NAT to the node's index. `nodes` may list that node's
     /// private address instead.
     pub node_aliases: BTreeMap<IpAddr, u32>,
+    /// Further addresses at which nodes can be reached. Network policy treats them like the addresses in
+    /// `nodes`, but packets from them are not trusted.
+    pub node_addresses: BTreeSet<IpAddr>,
     pub uplinks: Vec<UplinkEntry>,
     /// The node's addresses other than loopback and those of its uplinks. Local sockets reach published ports
     /// at these, too.

@@ -213,7 +213,10 @@ impl Controller {
         };
         match step {
             Step::Remove { .. } => Ok(()),
-            Step::Begin { names } => self.create_order(context, &names, Progress::new(&server.url)).await,
+            Step::Begin { names } => {
+                self.create_order(context, &names, Progress::new(&server.url))
+                    .await
+            }
             Step::Split { order, parts } => {
                 for (names, progress) in parts {
                     self.create_order(context, &names, progress).await?;
@@ -269,7 +272,12 @@ impl Controller {
         }
     }
 
-    async fn create_order(&self, context: &PassContext, names: &Names, mut progress: Progress) -> Result<(), StepError> {
+    async fn create_order(
+        &self,
+        context: &PassContext,
+        names: &Names,
+        mut progress: Progress,
+    ) -> Result<(), StepError> {
         progress.provider_version = context.inventory.dns_challenges.version(names);
         let key = KeyPair::generate()?.serialize_pem();
         Ok(self.store.create_order(names, key, &progress).await?)

@@ -27,6 +27,8 @@ const BLOG_PORT: u16 = 8312;
 const WEB_PORT: u16 = 8313;
 /// The port of a server on the test's client.
 const OUTSIDE_PORT: &str = "8400";
+/// A public address that the third node gets besides its advertised one.
+const SECOND_ADDRESS: &str = "198.51.100.33";
 
 /// Two stacks and a proxy on one network. The database is on the second node, and the rest on the first.
 struct Stacks<'a> {
@@ -43,6 +45,7 @@ fn network_rules_have_no_way_around(fixture: &Fixture) -> Result<()> {
         stacks.check_isolation().context("isolation")?;
         stacks.check_ingress_rules().context("ingress rules")?;
         stacks.check_egress_rules().context("egress rules")?;
+        stacks.check_second_address().context("a node's second address")?;
         stacks.check_without_agent().context("without an agent")?;
         stacks.check_errors()
     });
@@ -330,6 +333,37 @@ impl<'a> Stacks<'a> {
         self.set_label("shop_web", "skep.network.out=internet")?;
         self.assert_allowed(web, &public)?;
         self.assert_refused(web, &format!("other.policy.test:{OUTSIDE_PORT}"))
+    }
+
+    /// A node's second address must not lead around the rules. `shop_web` has the egress rule `internet`.
+    fn check_second_address(&self) -> Result<()> {
+        let [own, other] = [1, 3].map(|number| self.fixture.node(number));
+        let gateway = other.address().to_string();
+        own.exec(&["ip", "route", "add", SECOND_ADDRESS, "via", &gateway])?
+            .ok()?;
+        other
+            .exec(&["ip", "address", "add", SECOND_ADDRESS, "dev", "lo"])?
+            .ok()?;
+        let checked = self.assert_second_address_is_a_node();
+        other
+            .exec(&["ip", "address", "del", SECOND_ADDRESS, "dev", "lo"])?
+            .ok()?;
+        own.exec(&["ip", "route", "del", SECOND_ADDRESS])?.ok()?;
+        checked
+    }
+
+    fn assert_second_address_is_a_node(&self) -> Result<()> {
+        let open = format!("{SECOND_ADDRESS}:{BLOG_PORT}");
+        until("the refusal of the second address", DEFAULT_TIMEOUT, || {
+            self.assert_allowed(&self.proxy, &open)?;
+            self.assert_refused(&self.web, &open).map(Some)
+        })?;
+        // A container without rules appears as its node, which the database's allow list admits.
+        self.assert_refused(&self.blog, &format!("{SECOND_ADDRESS}:{DB_PORT}"))?;
+        self.set_label("shop_web", &format!("skep.network.out={SECOND_ADDRESS}"))?;
+        let seen = self.request(&self.web, &open)?.server_info()?.client;
+        ensure!(seen.starts_with("198.18."), "the client is {seen}");
+        Ok(())
     }
 
     fn check_suggestion(&self, by_name: &str) -> Result<()> {

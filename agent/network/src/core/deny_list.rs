@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{Tables, published};
-use skep_model::{Assignments, DenyList, DenyListChanges, parse_ip};
+use skep_model::{Assignments, DenyList, DenyListChanges};
 
 use crate::core::allow_lists::{base_chain, nft_set, scoped_ports};
 use crate::core::ports::{protocol_name, ranges};
@@ -34,11 +34,7 @@ impl DenyRules {
         if assignments.deny_list.is_empty() {
             return DenyRules::default();
         }
-        let nodes = assignments.peers.values().flat_map(|peer| {
-            let others = peer.client_addresses.iter();
-            let others = others.chain(&peer.local_address).chain(&peer.advertised_address);
-            others.map(|address| address.ip()).chain(parse_ip(&peer.underlay))
-        });
+        let nodes = assignments.peers.values().flat_map(|peer| peer.addresses());
         let proxies = assignments.trusted_proxies.values();
         let proxies = proxies.map(|proxy| proxy.network.net());
         DenyRules {
@@ -244,7 +240,7 @@ mod tests {
         let mut assignments = Assignments::single(PeerAssignment {
             underlay: "10.0.0.1".to_string(),
             local_address: "10.0.0.2".parse().ok(),
-            advertised_address: "10.0.0.3".parse().ok(),
+            other_addresses: vec!["10.0.0.3".parse().unwrap()],
             client_addresses: vec!["fd00::4".parse().unwrap()],
             ..PeerAssignment::default()
         });

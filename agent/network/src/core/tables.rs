@@ -126,6 +126,8 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     built.tables.uplinks = inputs.uplinks.to_vec();
     built.tables.ingress = floating_ips::entries(inputs.floating_ip_interfaces);
     built.tables.nodes = node_entries(inputs);
+    let peers = inputs.assignments.peers.values();
+    built.tables.node_addresses = peers.flat_map(|peer| peer.addresses()).collect();
     built.tables.endpoints = endpoint_entries(inputs, &networks);
     built.tables.routers = router_containers::entries(inputs.assignments, &mut built.problems);
     built.tables.policy = policy::compile(inputs.assignments, inputs.locals);

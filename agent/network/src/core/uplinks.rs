@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use skep_ebpf_loader::{UplinkEntry, UplinkKind};
+use skep_model::{Address, NodeDescription};
 
 use crate::core::links::{Link, LinkLayer, NAME_PREFIX, Snapshot};
+use crate::core::peer_addresses::is_public;
 
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
@@ -83,6 +85,20 @@ pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAd
         .flat_map(addresses)
         .filter(is_other)
         .collect()
+}
+
+/// Returns the value of [`NodeDescription::other_addresses`]. Public addresses come first, because egress rules
+/// would count an omitted one as the internet. Floating IPs are left out, so that a failover causes no report.
+pub fn reported_addresses(
+    uplinks: &[UplinkEntry],
+    data_path_address: IpAddr,
+    floating_ips: &[IpAddr],
+) -> Vec<Address> {
+    let all = uplinks.iter().flat_map(|uplink| &uplink.addresses).copied();
+    let others = all.filter(|address| *address != data_path_address && !floating_ips.contains(address));
+    let ranked: BTreeSet<(bool, IpAddr)> = others.map(|address| (!is_public(address), address)).collect();
+    let first = ranked.into_iter().take(NodeDescription::MAX_OTHER_ADDRESSES);
+    first.map(|(_, address)| address.into()).collect()
 }
 
 /// Returns the source address for the node's own connections to published ports. This is normally the data
@@ -248,5 +264,24 @@ mod tests {
         assert_eq!(source("192.0.2.1"), "192.0.2.1");
         assert_eq!(source("127.0.0.1"), "198.51.100.1");
         assert_eq!(source("192.0.2.77"), "198.51.100.1");
+    }
+
+    #[test]
+    fn reported_addresses_prefer_public_ones() {
+        let mut addresses: Vec<IpAddr> = (1..100).map(|last| IpAddr::from([10, 0, 0, last])).collect();
+        addresses.push(ip("2001:db8::1"));
+        let uplink = UplinkEntry {
+            ifindex: 2,
+            addresses,
+            kind: UplinkKind::Ethernet,
+            has_default_route: true,
+            is_secondary: false,
+        };
+        let reported = reported_addresses(&[uplink], ip("10.0.0.1"), &[ip("10.0.0.2")]);
+        assert_eq!(reported.len(), NodeDescription::MAX_OTHER_ADDRESSES);
+        assert_eq!(
+            [reported[0].ip(), reported[1].ip()],
+            [ip("2001:db8::1"), ip("10.0.0.3")]
+        );
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::finding::Finding;
-use skep_model::{NodeDescription, ProviderReport, TunnelKey};
+use skep_model::{Address, NodeDescription, ProviderReport, TunnelKey};
 
 /// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the
 /// problems in this order.
@@ -75,6 +75,8 @@ pub struct Condition {
     pub local_networks: Vec<String>,
     /// See [`NodeDescription::local_address`].
     pub local_address: String,
+    /// See [`NodeDescription::other_addresses`].
+    pub other_addresses: Vec<Address>,
     /// The result of the direct server return (DSR) test, as a [`skep_model::Dsr`] and as text. The test
     /// checks whether packets with another node's source address arrive here.
     pub dsr: (i32, String),
@@ -126,6 +128,7 @@ impl Condition {
             description: engine.map(|engine| NodeDescription {
                 local_networks: self.local_networks.clone(),
                 local_address: self.local_address.clone(),
+                other_addresses: self.other_addresses.clone(),
                 dsr: self.dsr.0,
                 dsr_text: self.dsr.1.clone(),
                 mtu: self.mtu,

@@ -53,6 +53,9 @@ pub async fn run(
             condition.unreachable_nodes.clone_from(&connectivity.unreachable);
             condition.dsr = (dsr.dsr, dsr.text);
             condition.mtu = changes.read(network.mtu());
+            if let Some(addresses) = changes.read(network.other_addresses()) {
+                condition.other_addresses = addresses;
+            }
             condition.tunnel_keys = changes.read(network.tunnel()).keys;
             condition.provider = network.provider().map(|statuses| ProviderReport {
                 addresses: changes.read(statuses),

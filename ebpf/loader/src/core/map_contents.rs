@@ -24,6 +24,7 @@ macro_rules! content_maps {
         $call! {
             nodes "NODES" u32 NodeValue;
             peers "PEERS" Address u32;
+            node_addresses "NODE_ADDRESSES" Address u32;
             networks "NETWORKS" u32 NetworkValue;
             rules "RULES" RuleKey Ports;
             workloads "WORKLOADS" EndpointKey Workload;
@@ -86,6 +87,9 @@ pub fn contents(
         let tunnel = node.tunnel.iter().map(|a| address(IpAddr::V4(*a)));
         contents.peers.extend(tunnel.map(|address| (address, node.index)));
     }
+    let others = tables.node_addresses.iter().map(|other| address(*other));
+    let all = others.chain(contents.peers.keys().copied());
+    contents.node_addresses = all.map(|address| (address, 0)).collect();
     contents.uplinks = uplinks(tables);
     contents.own_addresses = own_addresses(tables, macs);
     contents.networks = tables

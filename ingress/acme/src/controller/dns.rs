@@ -175,7 +175,9 @@ impl DnsSolver<'_> {
         if let Err(error) = self.apply(Operation::Remove, &stored.record).await {
             let error = chain(&error);
             tracing::warn!(name = stored.record.name, error, "remove a TXT record");
-            if let Some(record) = stored.removal_failed(&self.inventory.dns_challenges, error, self.clock.now_s()) {
+            if let Some(record) =
+                stored.removal_failed(&self.inventory.dns_challenges, error, self.clock.now_s())
+            {
                 return self.store.save_record(stored, &record).await;
             }
             reason = "its TXT record could not be removed for a day";

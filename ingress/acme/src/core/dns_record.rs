@@ -84,7 +84,8 @@ pub fn delay(age_s: i64, reason: &str) -> Delay {
 impl StoredRecord {
     /// Whether a record without an order should be removed now. New credentials end the backoff.
     pub fn is_removal_due(&self, challenges: &DnsChallenges, now: i64) -> bool {
-        now >= self.record.remove_at || challenges.version([&self.record.domain]) != self.record.provider_version
+        now >= self.record.remove_at
+            || challenges.version([&self.record.domain]) != self.record.provider_version
     }
 
     /// The record after a failed removal, or `None` if it is time to give up.

@@ -14,7 +14,7 @@ use skep_ebpf_programs::validate::invalid_reason;
 use crate::family::{Family, NEIGHBOUR};
 use crate::headers::{read_headers, translate};
 use crate::maps::{
-    ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, PEERS, SOURCES, control_port_be,
+    ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, NODE_ADDRESSES, SOURCES, control_port_be,
     data_port_be, probe_port_be, resolver_be,
 };
 use crate::scratch::{RETURN_PEER, Scratch};
@@ -252,11 +252,11 @@ fn is_for_control<A: Family>(scratch: &Scratch<A>) -> bool {
     }
 }
 
-/// Whether the address belongs to this node, or is the underlay address of another node.
+/// Whether the address belongs to this node or to another node.
 #[inline(always)]
 fn is_node<A: Family>(address_be: A) -> bool {
     let address = address_be.address();
-    unsafe { LOCAL_ADDRESSES.get(address) }.is_some() || unsafe { PEERS.get(address) }.is_some()
+    unsafe { LOCAL_ADDRESSES.get(address) }.is_some() || unsafe { NODE_ADDRESSES.get(address) }.is_some()
 }
 
 /// Sends the packet to another address in the same network.

@@ -36,6 +36,9 @@ pub static METRICS_PORT: Array<u32> = Array::pinned(1, 0);
 /// Maps the outer source address of a VXLAN packet to the index of the sending node.
 #[map]
 pub static PEERS: HashMap<Address, u32> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
+/// The set of all nodes' known addresses. The value is unused. Unlike [`PEERS`], it grants no trust.
+#[map]
+pub static NODE_ADDRESSES: HashMap<Address, u32> = HashMap::pinned(65_536, BPF_F_NO_PREALLOC);
 /// The liveness mark of each node that is dead, runs without its agent (*silent*), or has just recovered. The
 /// probe thread writes this map.
 #[map]

@@ -6,7 +6,9 @@ use skep_ebpf_common::{Address, DropReason, EgressKey, RESOLVED_LIFETIME_S, Rule
 
 use crate::family::Family;
 use crate::global::global;
-use crate::maps::{EGRESS_NETWORKS, LOCAL_ADDRESSES, OWN_ADDRESSES, PEERS, RESOLVED, RULES, WORKLOADS};
+use crate::maps::{
+    EGRESS_NETWORKS, LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, RESOLVED, RULES, WORKLOADS,
+};
 use crate::scratch::Scratch;
 use crate::send::endpoint_key;
 
@@ -229,7 +231,7 @@ fn look_up_port<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
 #[inline(always)]
 pub fn is_swarm_address<A: Family>(scratch: &Scratch<A>, address: &Address) -> bool {
     A::of(address) == scratch.gateway_be
-        || unsafe { PEERS.get(address) }.is_some()
+        || unsafe { NODE_ADDRESSES.get(address) }.is_some()
         || unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
         || unsafe { OWN_ADDRESSES.get(address) }.is_some()
 }
