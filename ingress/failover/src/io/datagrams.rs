@@ -2,9 +2,10 @@
 //! runtime has noticed them. Otherwise, a process would overlook these packets after a short pause, and would
 //! consider other nodes dead. See `probe_handle.rs` for the port.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::SocketAddr;
 
+use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 /// A UDP socket that bypasses tokio's readiness cache. After a stall, timers fire before tokio has polled the
@@ -30,10 +31,16 @@ impl Datagrams {
 
     /// Receives a datagram, and returns its length and sender. Fails with `WouldBlock` if there is none.
     pub fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        match self.kernel.recv_from(buffer) {
-            // Tokio must also see `WouldBlock` to clear its readiness flag.
-            Err(error) if error.kind() == ErrorKind::WouldBlock => self.runtime.try_recv_from(buffer),
-            received => received,
+        // Tokio must see `WouldBlock` to clear its readiness flag. It calls the closure only if the flag is set.
+        let mut was_ready = false;
+        let received = self.runtime.try_io(Interest::READABLE, || {
+            was_ready = true;
+            self.kernel.recv_from(buffer)
+        });
+        if was_ready {
+            received
+        } else {
+            self.kernel.recv_from(buffer)
         }
     }
 
@@ -44,6 +51,7 @@ impl Datagrams {
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
     use std::time::Duration;
 
     use super::*;
@@ -57,7 +65,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_come_is_there_before_the_runtime_knows() {
+    async fn receives_before_the_runtime_has_polled() {
         let (datagrams, sender, address) = pair();
         let mut buffer = [0; 8];
         let nothing = datagrams.receive(&mut buffer).unwrap_err();
@@ -68,7 +76,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_empty_socket_is_waited_for() {
+    async fn drained_socket_is_not_readable() {
         let (datagrams, sender, address) = pair();
         let mut buffer = [0; 8];
         sender.send_to(b"probe", address).unwrap();

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kernel_refuses_for_an_agent_that_is_away() {
+    fn port_unreachable_counts_as_a_reply() {
         let echo_socket = EchoSocket::bind([127, 0, 0, 1].into()).unwrap();
         let agent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let here = agent.local_addr().unwrap();

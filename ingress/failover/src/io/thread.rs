@@ -50,6 +50,8 @@ pub struct Prober {
     echo_socket: EchoSocket,
     hosts: Hosts,
     next_echo: Duration,
+    /// Whether the last round sent echo packets.
+    awaits_echoes: bool,
     environment: SinkEnvironment,
     outputs: Outputs,
     now: Duration,
@@ -91,6 +93,7 @@ impl Prober {
             echo_socket,
             hosts: Hosts::default(),
             next_echo: now,
+            awaits_echoes: false,
             environment: SinkEnvironment(sink),
             outputs,
             now,
@@ -270,6 +273,10 @@ impl Prober {
 
     /// Handles echo replies, and sends echo packets to silent peers to check whether their hosts are up.
     fn poll_echoes(&mut self) {
+        // Reading costs two system calls, and this function runs for every probe that arrives.
+        if !self.awaits_echoes && self.now < self.next_echo {
+            return;
+        }
         for from in self.echo_socket.responders() {
             let peer = self.addresses.iter().find(|(_, address)| **address == from);
             if let Some((&peer, _)) = peer {
@@ -280,7 +287,9 @@ impl Prober {
             return;
         }
         self.next_echo = self.now + INTERVAL;
-        for peer in self.node.quiet(self.now) {
+        let quiet = self.node.quiet(self.now);
+        self.awaits_echoes = !quiet.is_empty();
+        for peer in quiet {
             if let Some(address) = self.addresses.get(&peer) {
                 self.echo_socket.send(*address);
             }
